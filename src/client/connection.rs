@@ -12,11 +12,13 @@ use bytes::Bytes;
 
 use crate::base::config::{Config, Name};
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX};
-use crate::base::metrics::{BackupInfo, Counters};
+use crate::base::metrics::{BackupInfo, Counters, count_error_reply, count_if_error};
 use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::data::acl::User;
-use crate::net::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
+use crate::net::resp::{
+    Args, Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int,
+};
 use crate::psync;
 use crate::shard::{Caller, DEMOTED_TO_REPLICA_ERROR};
 
@@ -24,6 +26,8 @@ use super::backlog::Backlog;
 use super::blocking::{BlockingState, WaitHandle};
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
+use super::request::Flow;
+use super::script_attempt::ScriptAttempt;
 use super::source_link::SourceLinkStatus;
 use super::splices::ZeroCopyValues;
 use super::view::ClientView;
@@ -36,8 +40,14 @@ pub trait Clients {
     /// Visits every open connection.
     fn for_each(&mut self, visit: &mut dyn FnMut(ClientView<'_>));
 
-    /// Adds the connection and traffic counters to `counters`.
-    fn add_counters(&self, counters: &mut Counters);
+    /// Takes the connection and traffic counters that have accrued since the last call.
+    fn take_counters(&mut self) -> Counters {
+        Counters::default()
+    }
+
+    /// From within a long script: passes the requests that can be answered in order to `serve`. One for which it
+    /// returns [`Flow::Retry`] waits for the event loop.
+    fn serve_while_busy(&mut self, _serve: &mut dyn FnMut(&mut Client, Args<'_>) -> Flow) {}
 
     /// Closes a connection after its pending output is sent.
     fn kill(&mut self, id: u64);
@@ -107,6 +117,7 @@ pub struct Client {
     /// Log index of the last write that unblocked this client.
     pub unblocking_write_index: u64,
     pub blocking: BlockingState,
+    pub script: ScriptAttempt,
     pub backlog: Backlog,
     /// The pops and blocking commands in flight, whose replies the core inspects.
     pub tracked_requests: u32,
@@ -190,6 +201,9 @@ impl Client {
     /// Queues a reply that is available now, after any outstanding ones.
     #[inline]
     pub fn reply(&mut self, reply: &Reply<'_>) {
+        if let Reply::Error(error) = reply {
+            count_error_reply(&error.0);
+        }
         if self.is_muted() {
             return;
         }
@@ -356,6 +370,7 @@ impl Client {
             return;
         };
         let error: Option<Box<[u8]>> = error.map(|error| {
+            count_error_reply(&error.0);
             let mut bytes = Vec::new();
             encode_error(error, &mut bytes);
             bytes.into()
@@ -406,7 +421,7 @@ impl Client {
 
     #[inline]
     fn reserve_reply_slot(&mut self) -> u32 {
-        let seq = self.oldest_seq.wrapping_add(self.reply_slots.len() as u32);
+        let seq = self.next_reply_seq();
         let awaited = match self.is_muted() {
             true => ReplySlot::Muted,
             false => ReplySlot::Pending,
@@ -468,6 +483,7 @@ impl Client {
         self.decrement_in_flight(ordered);
         match self.blocking.is_in_flight() {
             true => self.fill_slot_while_blocked(seq, write),
+            false if self.script.awaits(seq) => self.fill_slot_of_script(seq, write),
             false => self.fill_slot(seq, write),
         }
     }
@@ -487,13 +503,28 @@ impl Client {
         self.was_unblocked_by_replicaof |= is_demoted && !self.blocking.is_in_flight();
     }
 
+    /// Fills the slot of a provisional script. If that must run again, the slot stays empty.
+    fn fill_slot_of_script(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        let mut must_rerun = false;
+        self.fill_slot(seq, &mut |out| {
+            let before = out.len();
+            write(out);
+            must_rerun = ScriptAttempt::is_rerun_reply(&out[before..]);
+            out.truncate(if must_rerun { before } else { out.len() });
+        });
+        if must_rerun {
+            self.release_held_reply(seq, None);
+        }
+        self.script.on_reply(must_rerun);
+    }
+
     #[inline]
     fn fill_slot(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
         if index > 0 {
             let mut bytes = Vec::new();
             if let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) {
-                write(&mut bytes);
+                write_reply(write, &mut bytes);
                 self.held_bytes += bytes.len();
                 *ready = Some(bytes.into());
             } else if let Some(awaited) = self.reply_slots.get_mut(index) {
@@ -506,10 +537,10 @@ impl Client {
             return;
         }
         match self.reply_slots.pop_front() {
-            Some(ReplySlot::Pending) => write(&mut self.out),
+            Some(ReplySlot::Pending) => write_reply(write, &mut self.out),
             Some(ReplySlot::HeldUntilRelease(_)) => {
                 let mut bytes = Vec::new();
-                write(&mut bytes);
+                write_reply(write, &mut bytes);
                 self.held_bytes += bytes.len();
                 let ready = ReplySlot::HeldUntilRelease(Some(bytes.into()));
                 return self.reply_slots.push_front(ready);
@@ -570,7 +601,7 @@ impl Client {
         self.ordered_in_flight += 1;
         self.has_batched_request = true;
         self.watch_queries_in_flight += 1;
-        let seq = self.oldest_seq.wrapping_add(self.reply_slots.len() as u32);
+        let seq = self.next_reply_seq();
         self.reply_slots
             .push_back(ReplySlot::WatchVersion { watched, last });
         seq
@@ -655,15 +686,32 @@ impl Client {
         (seq.wrapping_sub(self.oldest_seq) as i32) < 0
     }
 
+    /// The sequence number that the next reply gets.
+    pub fn next_reply_seq(&self) -> u32 {
+        self.oldest_seq.wrapping_add(self.reply_slots.len() as u32)
+    }
+
+    /// Whether slot `seq` is reserved for a reply that has not arrived.
+    pub fn awaits_reply(&self, seq: u32) -> bool {
+        let slot = self
+            .reply_slots
+            .get(seq.wrapping_sub(self.oldest_seq) as usize);
+        matches!(
+            slot,
+            Some(ReplySlot::Pending | ReplySlot::HeldUntilRelease(None))
+        )
+    }
+
     /// Whether no reply is outstanding.
     pub fn is_idle(&self) -> bool {
-        self.reply_slots.is_empty()
+        self.reply_slots.is_empty() && !self.script.is_pending()
     }
 
     /// Whether reading further requests must pause until more replies have arrived.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.blocking.is_in_flight()
+            || self.script.is_pending()
             || self.snapshot.is_some()
             || self.reply_slots.len() >= REPLIES_OUTSTANDING_MAX
             || self.held_bytes > OUTPUT_PAUSE_BYTES
@@ -719,6 +767,14 @@ impl Client {
     }
 }
 
+/// Appends the reply that `write` encodes to `out`, and counts it if it is an error.
+#[inline]
+fn write_reply(write: &mut dyn FnMut(&mut Vec<u8>), out: &mut Vec<u8>) {
+    let before = out.len();
+    write(out);
+    count_if_error(&out[before..]);
+}
+
 /// Processes an arrived reply according to the [`ReplySlot`] that was reserved for it, and appends any output to `out`.
 fn process_arrived_reply(
     session: &mut Session,
@@ -727,10 +783,10 @@ fn process_arrived_reply(
     out: &mut Vec<u8>,
 ) {
     match awaited {
-        ReplySlot::Pending => write(out),
+        ReplySlot::Pending => write_reply(write, out),
         ReplySlot::PendingForExec => {
             let mut reply = Vec::new();
-            write(&mut reply);
+            write_reply(write, &mut reply);
             session.set_key_commands_reply(reply);
         }
         ReplySlot::Failed(error) if session.awaits_key_commands_reply() => {
@@ -759,6 +815,7 @@ fn process_arrived_reply(
                 watched.version = u64::MAX;
                 session.watched_keys.push(watched);
                 if last {
+                    count_if_error(&version);
                     out.extend_from_slice(&version);
                 }
             }

@@ -13,6 +13,7 @@ mod connection;
 mod forwarding;
 mod read_window;
 mod request;
+mod script_attempt;
 mod source_link;
 mod splices;
 mod view;
@@ -23,6 +24,7 @@ pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
 pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
 };
+pub use script_attempt::{ProvisionalScript, RerunQueue};
 pub use source_link::{
     SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
 };

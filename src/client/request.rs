@@ -81,6 +81,9 @@ pub fn encode_client_command(
     if client.session.is_no_touch && catalog.version() >= version::THIRD {
         mutation::set_no_touch(&mut out[start..]);
     }
+    if client.script.is_encoding {
+        mutation::set_provisional(&mut out[start..]);
+    }
     mutation::record_name_case(out, start, args.get(0), catalog.version());
     if let Some(counts) = client
         .subscriber_counts

@@ -12,6 +12,8 @@ use crate::data::keyspace::{
 use crate::data::value::{NonStringValue, StringRef, Value};
 use crate::net::resp::{Args, Error};
 
+use super::script_stop::ScriptMode;
+
 /// A deterministic random generator. For a write it is seeded from the log entry and the command's position in that
 /// entry, so every replica gets the same numbers. Reads share one generator per shard.
 #[derive(Debug, Clone)]
@@ -77,6 +79,7 @@ pub struct Context<'c> {
     pub is_origin: bool,
     /// Whether the client has set `CLIENT NO-TOUCH`.
     pub is_no_touch: bool,
+    pub script_mode: ScriptMode,
     /// Whether a script has called the command.
     pub in_script: bool,
     /// Whether the outermost command stores its reply (`WITH ONCE`), which must then be the same on every replica.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::base::key_version::Version;
 use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::{self, Input};
-use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
+use crate::net::resp::{Args, Error, Protocol, parse_int};
 
 use super::context::Context;
 use super::custom;
@@ -48,6 +48,27 @@ pub fn has_uncached_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bo
 pub(super) fn names_unknown_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "evalsha" | "evalsha_ro")
         && Sha::parse(args.get(1)).is_none_or(|sha| catalog.script(sha.as_bytes()).is_none())
+}
+
+/// Whether a script or function declares `no-writes`. False if it is not known.
+pub fn declares_no_writes(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
+    match spec.name {
+        "eval" => has_shebang_flag(args.get(1), b"no-writes"),
+        "evalsha" => Sha::parse(args.get(1))
+            .and_then(|sha| catalog.script(sha.as_bytes()))
+            .is_some_and(|script| has_shebang_flag(script.body, b"no-writes")),
+        "fcall" => catalog
+            .function(args.get(1))
+            .is_some_and(|(name, library)| {
+                let functions = catalog
+                    .library(library)
+                    .into_iter()
+                    .flat_map(|source| source.functions);
+                let mut named = functions.filter(|function| function.name == name);
+                named.any(|function| decode_flags(function.flags).no_writes)
+            }),
+        _ => false,
+    }
 }
 
 /// Which undeclared keys a scripting command may touch.
@@ -123,12 +144,12 @@ pub(super) fn run(
             return Err(OOM_ERROR);
         }
         let no_writes = flags.no_writes;
-        let mut calls =
+        let calls =
             ScriptCallHandler::new(context, inner, args, allowed, no_writes, allows_full_memory);
-        calls.enable_data_growth_limit(catalog);
         let library = String::from_utf8_lossy(library);
-        let reply = lua::call_function(&library, source.code, name, &input, &mut calls);
-        return into_outcome(reply);
+        return calls.run_lua(catalog, true, |calls| {
+            lua::call_function(&library, source.code, name, &input, calls)
+        });
     }
     let is_evalsha = spec.name.starts_with("evalsha");
     let sha = match is_evalsha {
@@ -156,10 +177,11 @@ pub(super) fn run(
     if context.is_memory_full && !allows_full_memory && body.starts_with(b"#!") {
         return Err(OOM_ERROR);
     }
-    let mut calls =
+    let calls =
         ScriptCallHandler::new(context, inner, args, allowed, no_writes, allows_full_memory);
-    calls.enable_data_growth_limit(catalog);
-    into_outcome(lua::run(sha.as_str(), body, &input, &mut calls))
+    calls.run_lua(catalog, false, |calls| {
+        lua::run(sha.as_str(), body, &input, calls)
+    })
 }
 
 /// Fails if the operator has asked to skip the scripts of the log entry at `index`.
@@ -212,13 +234,6 @@ fn protocol(context: &Context<'_>) -> Protocol {
     match context.resp3 {
         true => Protocol::Resp3,
         false => Protocol::Resp2,
-    }
-}
-
-fn into_outcome(reply: Reply<'static>) -> Outcome<'static> {
-    match reply {
-        Reply::Error(error) => Err(error),
-        reply => Ok(reply),
     }
 }
 

@@ -16,6 +16,7 @@
 //! - 2, 4, 8, 32: the [`Trailer`] with that discriminant is present.
 //! - 16: the client sent the command name in upper case.
 //! - 64: the client has set `CLIENT NO-TOUCH`. Written only from cluster version 3 on.
+//! - 128: the command is a provisional script; see `script_stop.rs`. Written only from cluster version 3 on.
 //!
 //! All numbers are little-endian.
 
@@ -35,6 +36,7 @@ const TRAILER_FLAGS: u8 = Trailer::User as u8
     | Trailer::PopId as u8;
 const UPPER_CASE_NAME_FLAG: u8 = 16;
 const NO_TOUCH_FLAG: u8 = 64;
+const PROVISIONAL_FLAG: u8 = 128;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +77,11 @@ impl MutationHeader {
     pub fn is_no_touch(self) -> bool {
         self.flags & NO_TOUCH_FLAG != 0
     }
+
+    #[inline]
+    pub fn is_provisional(self) -> bool {
+        self.flags & PROVISIONAL_FLAG != 0
+    }
 }
 
 /// Encodes a command and appends it to `out`. `args` begins with the command name, which is not written. O(bytes).
@@ -107,6 +114,13 @@ pub fn set_memory_full(bytes: &mut [u8]) {
 pub fn set_no_touch(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
         *flag |= NO_TOUCH_FLAG;
+    }
+}
+
+/// Flags the command at the start of `bytes` as a provisional script.
+pub fn set_provisional(bytes: &mut [u8]) {
+    if let Some(flag) = bytes.get_mut(9) {
+        *flag |= PROVISIONAL_FLAG;
     }
 }
 

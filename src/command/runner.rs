@@ -3,7 +3,7 @@
 //! Reads, writes from the Raft log, commands nested in transactions and scripts, and each shard's subrequest of a
 //! multi-shard command all pass through it. After each command it reports the changed keys to a [`Listener`].
 
-use crate::base::metrics::Timing;
+use crate::base::metrics::{Timing, count_error_reply};
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, EventSet};
 use crate::net::resp::{Args, Error, Reply};
@@ -15,6 +15,7 @@ use super::once::{self, ONCE_ID};
 use super::permission::PermissionDenial;
 use super::script_calls::RunNested;
 use super::script_data::reject_oversized_reply;
+use super::script_stop::LongScript;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
@@ -41,6 +42,15 @@ pub trait Listener {
     fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         let _ = (db, spec, args);
     }
+
+    /// Called about once per millisecond while a long script runs. Returns the error with which to stop it, which is
+    /// allowed only if it is killable.
+    fn on_long_script(&mut self, _script: LongScript) -> Option<Error> {
+        None
+    }
+
+    /// Called when such a script has ended, with its fingerprint if it has exceeded the work limit.
+    fn on_long_script_end(&mut self, _exhausted: Option<u64>) {}
 
     /// Called when a script has touched a key outside the slot of its declared keys.
     fn on_cross_slot_access(&mut self) {}
@@ -139,7 +149,7 @@ pub fn run_queued_command<L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) -> Reply<'static> {
-    NestedRunner(listener).run(context, spec, db, args)
+    NestedRunner(listener).run_queued(context, spec, db, args)
 }
 
 /// Runs a read-only command, which needs no listener.
@@ -223,7 +233,7 @@ fn run_compound_command<L: Listener>(
     let mut nested = NestedRunner(listener);
     match spec.group {
         _ if spec.id == EXEC_ID => Ok(run_transaction(context, args, |context, spec, db, args| {
-            nested.run(context, spec, db, args)
+            nested.run_queued(context, spec, db, args)
         })),
         _ if spec.id == ONCE_ID => once::run(context, args, &mut nested),
         _ if spec.id == pops::RETURN_ID => pops::return_pops(context, args, &mut nested),
@@ -240,6 +250,23 @@ fn run_compound_command<L: Listener>(
 
 /// Runs nested commands with the outer command's listener.
 struct NestedRunner<'l, L>(&'l mut L);
+
+impl<L: Listener> NestedRunner<'_, L> {
+    /// Runs a command of a transaction. Its error is inside the array of `EXEC`, where only this code sees it.
+    fn run_queued(
+        &mut self,
+        context: &mut Context<'_>,
+        spec: &'static Spec,
+        db: u8,
+        args: Args<'_>,
+    ) -> Reply<'static> {
+        let reply = self.run(context, spec, db, args);
+        if let (Reply::Error(error), true) = (&reply, context.is_origin) {
+            count_error_reply(&error.0);
+        }
+        reply
+    }
+}
 
 impl<L: Listener> RunNested for NestedRunner<'_, L> {
     fn run(

@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::base::limits::DATABASES;
+use crate::base::metrics::count_error_reply;
 use crate::base::slot::{Placement, slot_of};
 use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::Server;
@@ -22,6 +23,7 @@ use super::resolve::resolve;
 use super::runner::Listener;
 use super::script_cost::ValueSizes;
 use super::script_data::DataGrowth;
+use super::script_stop::StopControl;
 use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
 use super::subscriber_counts::{SubscriberCountKind, SubscriberCounts};
 use super::table::by_name;
@@ -124,6 +126,10 @@ pub(super) struct ScriptCallHandler<'s, 'c> {
     subscriber_counts: Option<SubscriberCounts<'s>>,
     /// Whether the next cross-slot access should be reported; see [`ScriptCallHandler::report_cross_slot`].
     should_report_cross_slot: bool,
+    /// `Some` while a Lua script runs.
+    stop_control: Option<StopControl>,
+    /// The error of the last call, which is not counted yet.
+    last_error: Option<Error>,
 }
 
 impl<'s, 'c> ScriptCallHandler<'s, 'c> {
@@ -147,12 +153,52 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             data_growth: DataGrowth::new(None),
             args,
             subscriber_counts: None,
+            stop_control: None,
+            last_error: None,
         }
     }
 
-    /// Enables the limit on how many bytes a script may add to the dataset. Custom commands have no such limit.
-    pub fn enable_data_growth_limit(&mut self, catalog: &Catalog) {
+    /// Runs a Lua script or function. Unlike a custom command, it can be stopped, and may add only so much data.
+    pub fn run_lua(
+        mut self,
+        catalog: &Catalog,
+        is_function: bool,
+        run: impl FnOnce(&mut dyn Server) -> Reply<'static>,
+    ) -> Outcome<'static> {
         self.data_growth = DataGrowth::new(catalog.script_data_bytes_max());
+        self.stop_control = Some(StopControl::new(
+            self.context,
+            is_function,
+            self.is_read_only,
+        ));
+        let mut outcome = match run(&mut self) {
+            Reply::Error(error) => Err(error),
+            reply => Ok(reply),
+        };
+        if let Some(control) = self.stop_control.take() {
+            outcome = control.finish(outcome, self.runner.listener());
+        }
+        // An error that has ended the script is counted as the script's reply.
+        let has_ended_script = |last: &mut Error| {
+            outcome
+                .as_ref()
+                .is_err_and(|error| error.0.starts_with(&*last.0))
+        };
+        self.last_error.take_if(has_ended_script);
+        self.count_last_error();
+        outcome
+    }
+
+    fn count_last_error(&mut self) {
+        if let Some(error) = self.last_error.take().filter(|_| self.context.is_origin) {
+            count_error_reply(&error.0);
+        }
+    }
+
+    fn before_effect(&mut self) -> Result<(), Error> {
+        self.stop_control
+            .as_mut()
+            .map_or(Ok(()), StopControl::before_effect)
     }
 
     fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
@@ -198,6 +244,9 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         }
         if !self.allows_denyoom && spec.flags.has(Flags::DENYOOM) {
             return Err(Error::OUT_OF_MEMORY);
+        }
+        if spec.writes() {
+            self.before_effect()?;
         }
         // Once a script has written, `maxmemory` no longer rejects its calls, so that it does not stop halfway.
         self.allows_denyoom |= spec.flags.has(Flags::WRITE);
@@ -399,6 +448,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         if self.is_read_only {
             return Err(WRITE_IN_READ_ONLY_SCRIPT);
         }
+        self.before_effect()?;
         // In an eventually consistent database, only the node that the client is connected to publishes. Normally no
         // other node runs the script, but a script that entered the Raft log just before the database became eventually
         // consistent runs on every replica.
@@ -498,7 +548,17 @@ impl Server for ScriptCallHandler<'_, '_> {
         self.context.resp3 = protocol == Protocol::Resp3;
         let reply = self.run(args).unwrap_or_else(Reply::Error);
         self.context.resp3 = before;
+        self.count_last_error();
+        if let Reply::Error(error) = &reply {
+            self.last_error = Some(error.clone());
+        }
         reply
+    }
+
+    fn on_progress(&mut self) {
+        if let Some(control) = &mut self.stop_control {
+            control.on_progress(self.context.catalog, self.args, self.runner.listener());
+        }
     }
 
     fn last_call_work(&mut self) -> u64 {

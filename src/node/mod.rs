@@ -35,6 +35,7 @@ mod peer_dispatch;
 mod raft_core;
 mod raft_status;
 mod request;
+mod script_watch;
 
 pub(crate) use cluster::membership::{BootstrapMode, advertised_address};
 pub use cluster::view::{

@@ -65,6 +65,7 @@ impl PeerDispatcher {
             }
             PeerCall::SyncLog => Box::pin(rpc.acks.clone().handle_sync_request(request)),
             PeerCall::IsBusyWithScript => ready(rpc.handle_busy_query()),
+            PeerCall::KillScripts => ready(rpc.handle_kill_scripts(&request[1..])),
             PeerCall::RunOnLeader => rpc.handle_proxy(request.slice(1..), None),
             PeerCall::RunOnLeaderWithId => {
                 rpc.with_call_id(request.slice(1..), |rest, id| rpc.handle_proxy(rest, id))

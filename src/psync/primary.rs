@@ -1,11 +1,13 @@
 //! The per-core side of serving Redis replicas. Each core sends its shard's changes to the *Raft core* (the core that
 //! runs Raft), which starts syncs and appends to the replication streams.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::config::Config;
+use crate::base::metrics::Counters;
 use crate::catalog::Catalog;
 use crate::data::rdb::TargetServer;
 use crate::net::resp::Error;
@@ -63,6 +65,7 @@ impl SyncOutput {
 
 /// One core's state as a primary of Redis replicas.
 pub struct Primary {
+    counters: RefCell<Counters>,
     has_replicas: HasReplicas,
     raft_core: usize,
     /// The log index up to which the Raft core has this shard's changes.
@@ -78,6 +81,7 @@ impl Primary {
         replicas: Option<Rc<ReplicationStreams>>,
     ) -> Primary {
         Primary {
+            counters: RefCell::default(),
             has_replicas,
             raft_core,
             sent_index: None,
@@ -170,7 +174,15 @@ impl Primary {
                     "ERR a witness has no data: replicate from another node",
                 ))?;
                 let (uses_psync, receiver) = (request.uses_psync, request.receiver);
+                let asks_for_partial = request
+                    .resume_from
+                    .as_ref()
+                    .is_some_and(|(id, _)| id != "?");
                 let (replica, is_partial) = replicas.attach(request, now_ms);
+                let mut counters = self.counters.borrow_mut();
+                counters.full_syncs += u64::from(!is_partial);
+                counters.partial_syncs += u64::from(is_partial);
+                counters.partial_syncs_denied += u64::from(asks_for_partial && !is_partial);
                 // Make every shard record its changes before the checkpoint begins, so that none is missed.
                 self.has_replicas.set(true);
                 let destination = Destination::Replica {
@@ -186,6 +198,11 @@ impl Primary {
         };
         let snapshot = snapshot.map(|snapshot| send_snapshot(snapshot, source, code));
         Ok(SyncOutput { snapshot, replica })
+    }
+
+    /// Takes the counts of resyncs since the last call.
+    pub fn take_counters(&self) -> Counters {
+        self.counters.take()
     }
 }
 

@@ -25,6 +25,7 @@ pub struct Mesh<M> {
     core: usize,
     senders: Vec<Option<Sender<M>>>,
     inbox: Queue<M>,
+    sent_count: u64,
 }
 
 struct Sender<M> {
@@ -57,6 +58,7 @@ pub fn create_mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
                 .map(|to| (to != core).then(|| sender(to)))
                 .collect(),
             inbox: queues[core].clone(),
+            sent_count: 0,
         })
         .collect()
 }
@@ -65,6 +67,11 @@ impl<M> Mesh<M> {
     /// This core's number.
     pub fn core(&self) -> usize {
         self.core
+    }
+
+    /// The number of messages sent since the last call.
+    pub fn take_sent_count(&mut self) -> u64 {
+        std::mem::take(&mut self.sent_count)
     }
 
     /// Queues `message` for core `to`, which sees it after [`Mesh::flush`].
@@ -76,6 +83,7 @@ impl<M> Mesh<M> {
             .as_mut()
             .expect("a core does not send to itself");
         sender.needs_flush = true;
+        self.sent_count += 1;
         if !sender.overflow.is_empty() {
             sender.overflow.push_back(message);
         } else if let Err((_, message)) = sender.queue.push((self.core, message)) {

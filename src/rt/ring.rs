@@ -92,6 +92,7 @@ struct Inner {
     operations: RefCell<Operations>,
     parker: Parker,
     busy_poller: BusyPoller,
+    deferred_completions: RefCell<Vec<Completion>>,
 }
 
 thread_local! {
@@ -119,6 +120,7 @@ impl Ring {
             operations: RefCell::default(),
             parker,
             busy_poller: BusyPoller::new(),
+            deferred_completions: RefCell::default(),
         })))
     }
 
@@ -130,6 +132,12 @@ impl Ring {
     /// Replaces this thread's ring. A ring is closed when its last clone is dropped.
     pub(super) fn set_current(ring: Option<Ring>) {
         drop(CURRENT_RING.replace(ring));
+    }
+
+    /// The completions that were collected during an event-loop iteration, such as while a script was preempted, and
+    /// that nobody has handled yet.
+    pub fn deferred_completions(&self) -> &RefCell<Vec<Completion>> {
+        &self.0.deferred_completions
     }
 
     pub fn parker(&self) -> &Parker {

@@ -11,14 +11,14 @@ use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::pops::{self, CANCELLED_ERROR};
 use crate::command::{
-    CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, PermissionDenial, Rng, Spec,
-    mutation, run, user_or_deny_all,
+    CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, LongScript, PermissionDenial, Rng,
+    ScriptMode, Spec, mutation, run, user_or_deny_all,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::data::value::chunk::PopInfo;
-use crate::net::resp::{Args, Protocol, Reply, encode, encode_bulk};
+use crate::net::resp::{Args, Error, Protocol, Reply, encode, encode_bulk};
 
 use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
 use super::loan::{LoanId, ShardMessage};
@@ -195,6 +195,14 @@ impl<H: Host> Listener for CallerListener<'_, H> {
         }
     }
 
+    fn on_long_script(&mut self, script: LongScript) -> Option<Error> {
+        self.host.on_long_script(script)
+    }
+
+    fn on_long_script_end(&mut self, exhausted: Option<u64>) {
+        self.host.on_long_script_end(exhausted);
+    }
+
     fn on_cross_slot_access(&mut self) {
         self.host.on_cross_slot_access();
     }
@@ -312,6 +320,13 @@ impl<'d> Command<'d> {
             is_legacy: self.is_legacy,
             is_origin: self.caller.is_some_and(|caller| !caller.is_shadow()),
             is_no_touch: self.header.is_no_touch(),
+            script_mode: ScriptMode {
+                is_provisional: self.header.is_provisional(),
+                // The reply to a shadow caller may reach the client, who then sends a provisional script again.
+                skips_long_scripts: self
+                    .caller
+                    .is_none_or(|caller| caller.is_shadow() && self.header.is_provisional()),
+            },
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

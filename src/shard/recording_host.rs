@@ -3,11 +3,11 @@
 
 use crate::base::metrics::Timing;
 use crate::base::slot::SlotRange;
-use crate::command::{ChangeOrigin, Fanout, Group, Listener, PermissionDenial, Spec};
+use crate::command::{ChangeOrigin, Fanout, Group, Listener, LongScript, PermissionDenial, Spec};
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
 use crate::data::value::Digest;
-use crate::net::resp::{Args, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::delivery::{Caller, WaiterId};
 use super::execute::Host;
@@ -65,6 +65,14 @@ impl<H: Host> Listener for RecordingHost<'_, H> {
 
     fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         self.host.on_script_call(db, spec, args);
+    }
+
+    fn on_long_script(&mut self, script: LongScript) -> Option<Error> {
+        self.host.on_long_script(script)
+    }
+
+    fn on_long_script_end(&mut self, exhausted: Option<u64>) {
+        self.host.on_long_script_end(exhausted);
     }
 
     fn on_cross_slot_access(&mut self) {

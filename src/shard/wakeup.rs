@@ -321,6 +321,11 @@ impl Shard {
         )
     }
 
+    /// The number of keys on which an `XREADGROUP` is blocked.
+    pub fn group_blocking_key_count(&self) -> usize {
+        self.waiting.queues.group_reader_key_count()
+    }
+
     /// Replies to a waiter that has no retry in flight, and removes it from all wait queues.
     fn remove_waiter(&mut self, id: WaiterId, reason: &UnblockReason, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.remove(id) else {

@@ -155,6 +155,7 @@ impl Replay {
             is_legacy: false,
             is_origin: false,
             is_no_touch: false,
+            script_mode: Default::default(),
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

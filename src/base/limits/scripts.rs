@@ -106,3 +106,25 @@ pub const SCRIPT_ANALYSES_CACHED_MAX: usize = 4096;
 
 /// Maximum number of Lua VMs in a process, and so of concurrent scripts. Each VM reserves 4 GiB of address space.
 pub const SCRIPT_VMS_MAX: usize = 64;
+
+/// The work within which a provisional script may have its first effect: about 0.1 s, far more than the scripts of
+/// known applications do in all. Old log entries replay by this figure, so it must not change.
+pub const SCRIPT_PROVISIONAL_WORK: u64 = 100_000_000;
+
+/// The largest request that is logged as a provisional script, of which its client's core keeps a copy.
+pub const SCRIPT_PROVISIONAL_BYTES_MAX: usize = 1024 * 1024;
+
+/// After a provisional script has held back another request, its client's scripts are not provisional for this long. So
+/// a pipelining client loses at most one round trip in this time.
+pub const SCRIPT_PIPELINING_MS: u64 = 1000;
+
+/// How often a core serves its clients from within an overdue script.
+pub const SCRIPT_BUSY_POLL_MS: u64 = 5;
+
+/// How long a script that has exceeded the work limit is refused with the same arguments, so that a client's retries do
+/// not stall the node again. That applies only if it has run for at least [`SCRIPT_REFUSAL_RUN_MS_MIN`].
+pub const SCRIPT_REFUSAL_MS: u64 = 60_000;
+pub const SCRIPT_REFUSAL_RUN_MS_MIN: u64 = 1000;
+
+/// How long `SCRIPT KILL` waits for another member's answer.
+pub const SCRIPT_KILL_TIMEOUT_MS: u64 = 1000;

@@ -1,6 +1,7 @@
 //! `ACL LOG`: failed authentications and ACL denials.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A denial is merged into a matching entry that is at most this old, as in Redis.
 const MERGE_WINDOW_MS: u64 = 60_000;
@@ -52,13 +53,12 @@ impl AclLogEntry {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AclLog {
     entries: VecDeque<AclLogEntry>,
-    created_entry_count: u64,
 }
 
 impl AclLog {
-    /// Adds an entry, or merges it into a matching one, and keeps the newest `len_max` entries. `core` is this core's
-    /// index and `cores` the number of cores; together they make a new entry's id unique across cores.
-    pub fn push(&mut self, mut entry: AclLogEntry, core: usize, cores: usize, len_max: usize) {
+    /// Adds an entry, or merges it into a matching one, and keeps the newest `len_max` entries. All cores take ids
+    /// from `next_id`.
+    pub fn push(&mut self, mut entry: AclLogEntry, next_id: &AtomicU64, len_max: usize) {
         entry.object.truncate(OBJECT_BYTES_MAX);
         entry.user.truncate(OBJECT_BYTES_MAX);
         let mut newest = self.entries.iter().take(MERGE_SCAN_ENTRIES);
@@ -69,8 +69,7 @@ impl AclLog {
                 existing
             }
             None => {
-                entry.id = self.created_entry_count * cores as u64 + core as u64;
-                self.created_entry_count += 1;
+                entry.id = next_id.fetch_add(1, Ordering::Relaxed);
                 entry
             }
         };
@@ -94,7 +93,7 @@ mod tests {
 
     #[test]
     fn repeated_denials_are_merged_and_the_log_is_bounded() {
-        let mut log = AclLog::default();
+        let (mut log, next_id) = (AclLog::default(), AtomicU64::new(0));
         let entry = |object: &str, at_ms| AclLogEntry {
             id: 0,
             count: 1,
@@ -107,17 +106,17 @@ mod tests {
             last_ms: at_ms,
         };
         for (object, at_ms) in [("a", 1), ("b", 2), ("a", 3), ("a", 70_000), ("c", 70_001)] {
-            log.push(entry(object, at_ms), 1, 2, 3);
+            log.push(entry(object, at_ms), &next_id, 3);
         }
         let retained = log
             .entries()
             .map(|logged| (logged.id, logged.count, logged.first_ms));
         assert_eq!(
             retained.collect::<Vec<_>>(),
-            [(7, 1, 70_001), (5, 1, 70_000), (1, 2, 1)]
+            [(3, 1, 70_001), (2, 1, 70_000), (0, 2, 1)]
         );
         assert_eq!(log.entries().last().unwrap().client, "at 3");
-        log.push(entry(&"x".repeat(5000), 70_002), 0, 2, 3);
+        log.push(entry(&"x".repeat(5000), 70_002), &next_id, 3);
         assert_eq!(log.entries().next().unwrap().object.len(), OBJECT_BYTES_MAX);
         log.clear();
         assert_eq!(log.entries().count(), 0);

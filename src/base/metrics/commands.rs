@@ -57,6 +57,11 @@ impl CommandMetrics {
         }
     }
 
+    /// Counts the failure of a call whose error comes later.
+    pub fn record_failure(&mut self, id: u16) {
+        self.stats_mut(id).failed_calls += 1;
+    }
+
     /// Counts a call that was rejected before execution.
     #[inline]
     pub fn record_rejected(&mut self, id: u16) {

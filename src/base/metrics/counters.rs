@@ -1,128 +1,91 @@
 //! The counters and other metrics that each core (event-loop thread) keeps for itself.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 
 use crate::base::escape;
 use crate::base::limits::ERROR_CODES_MAX;
 
 use super::acl_log::{AclLog, AclLogEntry};
 use super::commands::CommandMetrics;
+use super::error_replies::take_error_replies;
 use super::events::LatencyEvents;
 use super::iteration::IterationBudget;
 use super::slowlog::SlowLog;
 use super::stages::StageLatencies;
 use super::timing::Timing;
 
-/// Event counts since startup or the last `CONFIG RESETSTAT`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counters {
-    pub connections_received: u64,
-    /// Connections rejected because of `maxclients` or protected mode.
-    pub connections_rejected: u64,
-    /// Clients closed for exceeding `client-output-buffer-limit`.
-    pub output_limit_disconnections: u64,
-    /// Clients closed for exceeding `client-query-buffer-limit`.
-    pub query_limit_disconnections: u64,
-    /// Clients evicted because of `maxmemory-clients`.
-    pub connections_evicted: u64,
-    /// Subscribers that were closed because a message for them was dropped.
-    pub subscribers_disconnected: u64,
-    /// Pub/sub messages that this core dropped. A message counts once for each node that it did not reach.
-    pub pubsub_messages_dropped: u64,
-    pub commands_processed: u64,
-    pub input_bytes: u64,
-    pub output_bytes: u64,
-    /// Completed socket receives and sends.
-    pub socket_reads: u64,
-    pub socket_writes: u64,
-    /// Messages received from other cores. Each message carries a batch of work.
-    pub core_messages_received: u64,
-    /// Successful and failed key lookups by reads.
-    pub keyspace_hits: u64,
-    pub keyspace_misses: u64,
-    pub keys_expired: u64,
-    /// Expired hash fields.
-    pub fields_expired: u64,
-    pub scripts_evicted: u64,
-    /// Keys evicted because of `maxmemory`.
-    pub keys_evicted: u64,
-    pub error_replies: u64,
-    /// Failed authentications, and ACL denials of commands, keys and channels.
-    pub auth_failures: u64,
-    pub acl_denied_commands: u64,
-    pub acl_denied_keys: u64,
-    pub acl_denied_channels: u64,
-    /// Raft log entries proposed, and the number of commands in them.
-    pub entries_proposed: u64,
-    pub commands_proposed: u64,
-    /// Messages sent to other cores, and the number of commands in them.
-    pub core_messages_sent: u64,
-    pub core_commands_sent: u64,
+macro_rules! counters {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// Event counts since startup or the last `CONFIG RESETSTAT`.
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+        pub struct Counters {
+            $($(#[$doc])* pub $name: u64,)*
+        }
+
+        impl Counters {
+            pub fn merge(&mut self, other: &Counters) {
+                $(self.$name += other.$name;)*
+            }
+        }
+    };
 }
 
-impl Counters {
-    /// Adds another core's counters.
-    pub fn merge(&mut self, other: &Counters) {
-        // Destructured exhaustively, so that a new field cannot be missed.
-        let Counters {
-            connections_received,
-            connections_rejected,
-            output_limit_disconnections,
-            query_limit_disconnections,
-            connections_evicted,
-            subscribers_disconnected,
-            pubsub_messages_dropped,
-            commands_processed,
-            input_bytes,
-            output_bytes,
-            socket_reads,
-            socket_writes,
-            core_messages_received,
-            keyspace_hits,
-            keyspace_misses,
-            keys_expired,
-            fields_expired,
-            scripts_evicted,
-            keys_evicted,
-            error_replies,
-            auth_failures,
-            acl_denied_commands,
-            acl_denied_keys,
-            acl_denied_channels,
-            entries_proposed,
-            commands_proposed,
-            core_messages_sent,
-            core_commands_sent,
-        } = other;
-        self.connections_received += connections_received;
-        self.connections_rejected += connections_rejected;
-        self.output_limit_disconnections += output_limit_disconnections;
-        self.query_limit_disconnections += query_limit_disconnections;
-        self.connections_evicted += connections_evicted;
-        self.subscribers_disconnected += subscribers_disconnected;
-        self.pubsub_messages_dropped += pubsub_messages_dropped;
-        self.commands_processed += commands_processed;
-        self.input_bytes += input_bytes;
-        self.output_bytes += output_bytes;
-        self.socket_reads += socket_reads;
-        self.socket_writes += socket_writes;
-        self.core_messages_received += core_messages_received;
-        self.keyspace_hits += keyspace_hits;
-        self.keyspace_misses += keyspace_misses;
-        self.keys_expired += keys_expired;
-        self.fields_expired += fields_expired;
-        self.scripts_evicted += scripts_evicted;
-        self.keys_evicted += keys_evicted;
-        self.error_replies += error_replies;
-        self.auth_failures += auth_failures;
-        self.acl_denied_commands += acl_denied_commands;
-        self.acl_denied_keys += acl_denied_keys;
-        self.acl_denied_channels += acl_denied_channels;
-        self.entries_proposed += entries_proposed;
-        self.commands_proposed += commands_proposed;
-        self.core_messages_sent += core_messages_sent;
-        self.core_commands_sent += core_commands_sent;
-    }
+counters! {
+    connections_received,
+    /// Connections rejected because of `maxclients` or protected mode.
+    connections_rejected,
+    /// Clients closed for exceeding `client-output-buffer-limit`.
+    output_limit_disconnections,
+    /// Clients closed for exceeding `client-query-buffer-limit`.
+    query_limit_disconnections,
+    /// Clients evicted because of `maxmemory-clients`.
+    connections_evicted,
+    /// Subscribers that were closed because a message for them was dropped.
+    subscribers_disconnected,
+    /// Pub/sub messages that this core dropped. A message counts once for each node that it did not reach.
+    pubsub_messages_dropped,
+    commands_processed,
+    input_bytes,
+    output_bytes,
+    /// Completed socket receives and sends.
+    socket_reads,
+    socket_writes,
+    /// Messages received from other cores. Each message carries a batch of work.
+    core_messages_received,
+    /// Successful and failed key lookups by reads.
+    keyspace_hits,
+    keyspace_misses,
+    keys_expired,
+    /// Expired hash fields.
+    fields_expired,
+    scripts_evicted,
+    /// Keys evicted because of `maxmemory`.
+    keys_evicted,
+    error_replies,
+    /// Failed authentications, and ACL denials of commands, keys and channels.
+    auth_failures,
+    acl_denied_commands,
+    acl_denied_keys,
+    acl_denied_channels,
+    /// Raft log entries that this node has proposed as leader, and writes that it has submitted to the log.
+    entries_proposed,
+    commands_proposed,
+    /// Messages sent to other cores, and the number of commands in them.
+    core_messages_sent,
+    core_commands_sent,
+    /// Full resyncs of Redis replicas, and their accepted and denied requests for a partial one.
+    full_syncs,
+    partial_syncs,
+    partial_syncs_denied,
+    /// The allocations and keys that defragmentation has moved and left, and the time that it took.
+    defrag_hits,
+    defrag_misses,
+    defrag_key_hits,
+    defrag_key_misses,
+    defrag_us,
+    /// The time for which the usage has exceeded `maxmemory`.
+    memory_excess_ms,
 }
 
 /// Counts of error replies by error code (`ERR`, `WRONGTYPE` ..).
@@ -192,19 +155,20 @@ impl CoreMetrics {
         Timing::start(short, &mut self.short_command_count)
     }
 
-    /// Counts an executed command, and its error if it failed. Returns its duration in microseconds if it was timed.
+    /// Counts an executed command. Returns its duration in microseconds if it was timed.
     #[inline]
-    pub fn record_call(&mut self, id: u16, timing: Timing, error: Option<&str>) -> Option<u64> {
+    pub fn record_call(&mut self, id: u16, timing: Timing, has_failed: bool) -> Option<u64> {
         let time = timing.end();
         self.counters.commands_processed += 1;
-        self.commands.record_call(id, error.is_some(), time);
-        if let Some(error) = error {
-            self.record_error_reply(error);
-        }
+        self.commands.record_call(id, has_failed, time);
         time.map(|(ns, weight)| {
             self.iteration_budget.charge_measured(ns * weight);
             ns / 1000
         })
+    }
+
+    pub fn record_untimed_call(&mut self, id: u16, has_failed: bool) {
+        self.record_call(id, Timing::NONE, has_failed);
     }
 
     /// Counts a multi-shard command that took `ns` in total.
@@ -223,22 +187,16 @@ impl CoreMetrics {
         self.latency_events.merge(&other.latency_events);
     }
 
-    /// Counts an error reply.
-    #[cold]
-    pub fn record_error_reply(&mut self, text: &str) {
-        self.counters.error_replies += 1;
-        self.errors.record(text);
+    /// Adds the error replies that this thread has counted since the last call.
+    pub fn collect_error_replies(&mut self) {
+        let (count, codes) = take_error_replies();
+        self.counters.error_replies += count;
+        self.errors.merge(&codes);
     }
 
-    /// Counts an ACL denial and adds it to the ACL log, which keeps `len_max` entries. `core_and_count` is this core's
-    /// index and the number of cores.
+    /// Counts an ACL denial and adds it to the ACL log, which keeps `len_max` entries.
     #[cold]
-    pub fn record_denial(
-        &mut self,
-        entry: AclLogEntry,
-        core_and_count: (usize, usize),
-        len_max: usize,
-    ) {
+    pub fn record_denial(&mut self, entry: AclLogEntry, next_id: &AtomicU64, len_max: usize) {
         let counters = &mut self.counters;
         *match entry.reason {
             "auth" => &mut counters.auth_failures,
@@ -246,8 +204,7 @@ impl CoreMetrics {
             "key" => &mut counters.acl_denied_keys,
             _ => &mut counters.acl_denied_channels,
         } += 1;
-        self.acl_log
-            .push(entry, core_and_count.0, core_and_count.1, len_max);
+        self.acl_log.push(entry, next_id, len_max);
     }
 
     /// Resets the statistics (`CONFIG RESETSTAT`).
@@ -270,7 +227,7 @@ impl CoreMetrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::metrics::Stage;
+    use crate::base::metrics::{Stage, count_error_reply};
 
     #[test]
     fn merge_sums_the_metrics_of_all_cores() {
@@ -282,7 +239,8 @@ mod tests {
             metrics
                 .commands
                 .record_call(1, false, Some((100 * core, 1)));
-            metrics.record_error_reply("WRONGTYPE Operation ..");
+            count_error_reply("WRONGTYPE Operation ..");
+            metrics.collect_error_replies();
             metrics.stage_latencies.record(Stage::Sync, core);
             sum.merge(&metrics);
         }

@@ -23,7 +23,7 @@ fn sample_snapshot() -> MetricsSnapshot {
             database: 0,
             keys: 3,
             expires: 1,
-            ttl_ms_mean: 500,
+            ttl_ms_sum: 500,
             volatile_hashes: 2,
         },
         KeyspaceInfo::default(),

@@ -13,6 +13,7 @@ mod acl_log;
 mod commands;
 mod counters;
 mod doctor;
+mod error_replies;
 mod events;
 mod exposition;
 mod histogram;
@@ -29,12 +30,13 @@ pub use acl_log::{AclLog, AclLogEntry};
 pub use commands::{CommandMetrics, CommandStats};
 pub use counters::{CoreMetrics, Counters, ErrorCounts};
 pub use doctor::doctor_report;
+pub use error_replies::{count_error_reply, count_if_error, error_reply_total};
 pub use events::{COMMAND_EVENT, FAST_COMMAND_EVENT, LOG_WRITE_EVENT, LatencyEvent, LatencyEvents};
 pub use exposition::render_prometheus;
 pub use histogram::Histogram;
 pub use info::{needs_command_stats, render_info};
 pub use iteration::IterationBudget;
-pub use rate::Rate;
+pub use rate::{Rate, Rates};
 pub use slowlog::{SlowLog, SlowLogEntry};
 pub use snapshot::{
     BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, MetricsSnapshot,

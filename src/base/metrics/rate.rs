@@ -1,5 +1,7 @@
 //! Rates such as `instantaneous_ops_per_sec`, computed over the recent samples of a counter.
 
+use super::counters::Counters;
+
 /// The number of samples over which the rate is computed, as in Redis (`STATS_METRIC_SAMPLES`).
 const WINDOW_SAMPLES: usize = 16;
 
@@ -35,6 +37,27 @@ impl Rate {
 
     fn sample_at(&self, sample: usize) -> (u64, u64) {
         self.samples[sample % WINDOW_SAMPLES]
+    }
+}
+
+/// The rates of commands, input bytes and output bytes.
+#[derive(Debug, Clone, Default)]
+pub struct Rates([Rate; 3]);
+
+impl Rates {
+    pub fn sample(&mut self, now_ms: u64, counters: &Counters) {
+        let totals = [
+            counters.commands_processed,
+            counters.input_bytes,
+            counters.output_bytes,
+        ];
+        for (rate, total) in self.0.iter_mut().zip(totals) {
+            rate.sample(now_ms, total);
+        }
+    }
+
+    pub fn per_second(&self) -> [f64; 3] {
+        self.0.each_ref().map(Rate::per_second)
     }
 }
 

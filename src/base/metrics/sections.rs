@@ -31,7 +31,14 @@ pub(super) fn write_server(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         .add("multiplexing_api", server.multiplexing_api)
         .add("io_backend", server.io_backend)
         .add("process_id", server.process_id)
-        .add("process_supervised", "no")
+        .add(
+            "process_supervised",
+            if server.is_supervised {
+                "systemd"
+            } else {
+                "no"
+            },
+        )
         .add("run_id", &server.run_id)
         .add("tcp_port", server.port)
         .add("server_time_usec", server.now_us)
@@ -65,7 +72,7 @@ pub(super) fn write_clients(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) 
         .add("tracking_clients", clients.tracking)
         .add("clients_in_timeout_table", clients.blocked_with_timeout)
         .add("total_blocking_keys", clients.blocking_keys)
-        .add_zeros(&["total_blocking_keys_on_nokey"]);
+        .add("total_blocking_keys_on_nokey", clients.group_blocking_keys);
 }
 
 pub(super) fn write_memory(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
@@ -123,15 +130,16 @@ pub(super) fn write_memory(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         .add("number_of_functions", memory.functions)
         .add("number_of_libraries", memory.libraries)
         .add("mem_not_counted_for_evict", memory.exempt_bytes)
-        .add_zeros(&[
-            "mem_clients_slaves",
-            "mem_overhead_db_hashtable_rehashing",
-            "active_defrag_running",
-            "used_memory_lua",
-            "used_memory_vm_eval",
-            "used_memory_vm_functions",
+        .add("mem_clients_slaves", memory.replicas_bytes)
+        .add("active_defrag_running", memory.defrag_percent)
+        .add("used_memory_lua", memory.compiled_scripts_bytes)
+        .add("used_memory_vm_eval", memory.compiled_scripts_bytes)
+        .add("used_memory_vm_functions", memory.compiled_functions_bytes)
+        .add(
             "used_memory_vm_total",
-        ]);
+            memory.compiled_scripts_bytes + memory.compiled_functions_bytes,
+        )
+        .add_zeros(&["mem_overhead_db_hashtable_rehashing"]);
 }
 
 pub(super) fn write_persistence(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
@@ -264,22 +272,30 @@ pub(super) fn write_stats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         .add("entries_proposed", counters.entries_proposed)
         .add("commands_proposed", counters.commands_proposed)
         .add("core_messages_sent", counters.core_messages_sent)
-        .add("core_commands_sent", counters.core_commands_sent)
+        .add("core_commands_sent", counters.core_commands_sent);
+    write_background_stats(snapshot, lines);
+}
+
+/// The rest of `INFO stats`.
+fn write_background_stats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    let (counters, stats) = (&snapshot.counters, &snapshot.stats);
+    lines
+        .add("sync_full", counters.full_syncs)
+        .add("sync_partial_ok", counters.partial_syncs)
+        .add("sync_partial_err", counters.partial_syncs_denied)
+        .add("total_eviction_exceeded_time", counters.memory_excess_ms)
+        .add("current_eviction_exceeded_time", stats.memory_excess_ms)
+        .add("active_defrag_hits", counters.defrag_hits)
+        .add("active_defrag_misses", counters.defrag_misses)
+        .add("active_defrag_key_hits", counters.defrag_key_hits)
+        .add("active_defrag_key_misses", counters.defrag_key_misses)
+        .add("total_active_defrag_time", counters.defrag_us / 1000)
+        .add("current_active_defrag_time", stats.defrag_ms.unwrap_or(0))
         .add_zeros(&[
-            "sync_partial_ok",
-            "sync_partial_err",
-            "total_eviction_exceeded_time",
-            "current_eviction_exceeded_time",
             "latest_fork_usec",
             "total_forks",
             "migrate_cached_sockets",
             "slave_expires_tracked_keys",
-            "active_defrag_hits",
-            "active_defrag_misses",
-            "active_defrag_key_hits",
-            "active_defrag_key_misses",
-            "total_active_defrag_time",
-            "current_active_defrag_time",
             "unexpected_error_replies",
             "io_threaded_reads_processed",
             "io_threaded_writes_processed",
@@ -374,7 +390,10 @@ pub(super) fn write_keyspace(snapshot: &MetricsSnapshot, lines: &mut InfoWriter)
             &format!("db{}", database.database),
             format_args!(
                 "keys={},expires={},avg_ttl={},subexpiry={}",
-                database.keys, database.expires, database.ttl_ms_mean, database.volatile_hashes
+                database.keys,
+                database.expires,
+                database.ttl_ms_sum / u128::from(database.expires.max(1)),
+                database.volatile_hashes
             ),
         );
     }

@@ -46,6 +46,8 @@ pub struct ServerInfo {
     /// 40 random hexadecimal digits, generated at startup.
     pub run_id: String,
     pub process_id: u32,
+    /// The node notifies systemd.
+    pub is_supervised: bool,
     pub port: u16,
     /// Addresses listened on, comma-separated.
     pub bind: String,
@@ -92,6 +94,8 @@ pub struct ClientsInfo {
     pub blocked: usize,
     /// The number of keys that clients are blocked on.
     pub blocking_keys: usize,
+    /// Those of them on which an `XREADGROUP` waits, which their deletion unblocks.
+    pub group_blocking_keys: usize,
     pub blocked_with_timeout: usize,
     /// The number of clients with watched keys (`WATCH`).
     pub watching: usize,
@@ -120,8 +124,11 @@ pub struct MemoryInfo {
     pub system_bytes: u64,
     /// Memory in use at startup.
     pub startup_bytes: u64,
-    /// Bytes of requests and replies that connections hold.
+    /// The memory of the clients' connections, and of the replicas'.
     pub clients_bytes: u64,
+    pub replicas_bytes: u64,
+    /// The share of a core's time that defragmentation takes; 0 unless it is running.
+    pub defrag_percent: u32,
     /// Bytes of log entries kept in memory for followers.
     pub log_bytes: u64,
     /// This node's `maxmemory`, or 0 if it has no limit.
@@ -139,6 +146,9 @@ pub struct MemoryInfo {
     pub libraries: usize,
     pub functions: usize,
     pub functions_bytes: usize,
+    /// The Lua heaps of the compiled scripts and of the loaded libraries.
+    pub compiled_scripts_bytes: usize,
+    pub compiled_functions_bytes: usize,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -195,6 +205,9 @@ pub struct StatsInfo {
     pub commands_per_second: f64,
     pub input_bytes_per_second: f64,
     pub output_bytes_per_second: f64,
+    /// For how long the running defragmentation pass has lasted, and the usage has exceeded `maxmemory`.
+    pub defrag_ms: Option<u64>,
+    pub memory_excess_ms: u64,
     /// The numbers of channels, patterns and shard channels with subscribers.
     pub pubsub_counts: [usize; 3],
     /// For `CLIENT TRACKING`: the numbers of tracked keys, of (key, client) pairs, and of tracked prefixes.
@@ -214,8 +227,8 @@ pub struct KeyspaceInfo {
     pub keys: u64,
     /// The number of keys with an expiry.
     pub expires: u64,
-    /// The mean TTL of keys with an expiry; 0 if unknown.
-    pub ttl_ms_mean: u64,
+    /// The sum of their TTLs.
+    pub ttl_ms_sum: u128,
     /// Hashes with at least one field that expires.
     pub volatile_hashes: u64,
 }

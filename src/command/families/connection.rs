@@ -222,7 +222,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "client|no-evict",
             3,
             ADMIN_FLAGS,
-            "Accepts ON or OFF for compatibility, without effect.",
+            "Exempts the connection from maxmemory-clients.",
         )
     },
     Spec {
@@ -232,7 +232,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "client|no-touch",
             3,
             SESSION_FLAGS,
-            "Accepts ON or OFF for compatibility, without effect.",
+            "Keeps the connection's reads from updating the LRU and LFU clocks of keys.",
         )
     },
     Spec {

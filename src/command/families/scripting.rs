@@ -207,7 +207,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         "script|kill",
         2,
         Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        "Replies with NOTBUSY, because a running script cannot be killed.",
+        "Stops the running scripts that have not written.",
     ),
     Spec {
         handler: Some(scripts::load),
@@ -267,7 +267,7 @@ const FUNCTION_SUBCOMMANDS: &[Spec] = &[
         "function|kill",
         2,
         Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        "Replies with NOTBUSY, because a running function cannot be killed.",
+        "Stops the running functions that have not written.",
     )),
     Spec {
         handler: Some(functions::list),

@@ -1,5 +1,5 @@
 //! Wall-clock monitoring of a running script: preempts the script, logs the slow-script warning, and reports
-//! long-running scripts so that the node can suspend request timeouts. None of these affects the script's result.
+//! long-running scripts so that the node can suspend request timeouts. None of these affects the script's writes.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -42,6 +42,7 @@ pub(super) fn on_script_start() {
 /// Warns about, reports or preempts the running script, depending on how long it has run. Called periodically, with the
 /// Lua VM's lock held.
 pub(super) fn check_elapsed_time() {
+    super::run::report_progress();
     let (now_ms, after_ms) = (
         clock::monotonic_ms(),
         SLOW_SCRIPT_THRESHOLD_MS.load(Relaxed),
@@ -55,8 +56,8 @@ pub(super) fn check_elapsed_time() {
     if now_ms >= WARN_AT_MS.get() {
         WARN_AT_MS.set(u64::MAX);
         tracing::warn!(
-            "slow script: still running after {after_ms} ms; other commands wait until it ends or \
-             exceeds script-max-work"
+            "slow script: still running after {after_ms} ms; other commands wait or get BUSY until it ends, \
+             is killed or exceeds script-max-work"
         );
     }
     if now_ms >= first_ms + SCRIPT_LONG_RUNNING_MS {

@@ -71,6 +71,13 @@ impl Cache {
         (*entry.source == *key.source).then_some(&entry.snapshot)
     }
 
+    /// The size of the scripts' snapshots, and of the libraries'. O(snapshots).
+    pub fn script_and_library_bytes(&self) -> (usize, usize) {
+        let libraries = self.snapshots.iter().filter(|(key, _)| key.base.is_library);
+        let library_bytes = libraries.map(|(_, entry)| entry.size_bytes()).sum();
+        (self.bytes - library_bytes, library_bytes)
+    }
+
     /// Inserts a snapshot, evicting the least recently used ones to stay within the size limit.
     pub fn put(&mut self, key: CacheKey<'_>, snapshot: VmSnapshot) -> &VmSnapshot {
         let name = OwnedKey {

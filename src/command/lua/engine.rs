@@ -114,6 +114,14 @@ pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Res
     }
 }
 
+/// The memory of the compiled scripts and of the loaded libraries, in the engines that are not in use.
+pub fn compiled_bytes() -> (usize, usize) {
+    let engines = ENGINES.iter().filter_map(|engine| engine.try_lock().ok());
+    let sizes =
+        engines.filter_map(|engine| Some(engine.as_ref()?.cache.script_and_library_bytes()));
+    sizes.fold((0, 0), |sum, sizes| (sum.0 + sizes.0, sum.1 + sizes.1))
+}
+
 /// Locks a free engine, creating it on first use.
 ///
 /// # Errors

@@ -23,6 +23,12 @@ pub fn work_limit_error(limits: &Limits) -> Error {
     }
 }
 
+pub fn is_work_limit_error(error: &Error) -> bool {
+    error
+        .0
+        .starts_with("ERR the script was stopped: it exceeded script-max-work")
+}
+
 /// The error for a script that has exceeded its memory limit.
 pub fn memory_limit_error(limits: &Limits) -> Error {
     match limits.version {

@@ -23,6 +23,9 @@ pub trait Server {
         0
     }
 
+    /// Called about once per millisecond of work, between two calls. May [stop](super::stop_script) the script.
+    fn on_progress(&mut self) {}
+
     /// `redis.acl_check_cmd`: whether the user may run this command.
     ///
     /// # Errors

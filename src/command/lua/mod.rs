@@ -42,9 +42,12 @@ use crate::net::resp::{Error, Reply};
 
 pub use activity::{is_long_script_running, set_slow_script_threshold_ms};
 pub use arena::mapped_bytes;
+pub use budget::{exhaust as stop_script, work_spent};
 use cache::CacheKey;
 pub use call_sites::CallSite;
+pub use engine::compiled_bytes;
 use engine::{BaseSnapshotKey, stack};
+pub use errors::is_work_limit_error;
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
 pub use version::Version;

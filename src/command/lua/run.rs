@@ -54,3 +54,12 @@ pub fn current<'r>() -> Option<&'r mut ScriptRun<'static>> {
     // SAFETY: the pointer is set only during `with_current_run`, and Lua callbacks run on that thread, one at a time.
     unsafe { CURRENT_RUN.get().map(|mut run| run.as_mut()) }
 }
+
+/// Calls [`Server::on_progress`] of the script that is running on this thread, if any.
+pub fn report_progress() {
+    if let Some(run) = CURRENT_RUN.get() {
+        // SAFETY: as in `current`. A callback may hold a reference to the run, so only its pointer to the server is
+        // read. The server is not in use, because commands do not run Lua code.
+        unsafe { (**(&raw const (*run.as_ptr()).server).cast::<*mut dyn Server>()).on_progress() };
+    }
+}

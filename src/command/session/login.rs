@@ -35,6 +35,11 @@ impl Login {
         self.is_unrestricted
     }
 
+    /// Whether the session belongs to the node itself, or to the application that embeds it.
+    pub fn is_internal(&self) -> bool {
+        self.is_internal
+    }
+
     /// The user, or `None` before the first request.
     #[inline]
     pub fn user(&self) -> Option<&Arc<User>> {

@@ -6,6 +6,7 @@
 //!
 //! Sockets are handled in `server/`, and the commands that change a session in `node/`.
 
+mod hello;
 mod login;
 mod maintenance;
 mod tracking;
@@ -14,6 +15,7 @@ use std::collections::VecDeque;
 
 use crate::net::resp::Protocol;
 
+pub use hello::{HelloArgs, INVALID_NAME, NodeIdentity, is_valid_name};
 pub use login::Login;
 pub use maintenance::{EndpointType, Maintenance};
 pub use tracking::{Redirect, RedirectLookup, Tracking, TrackingMode};
@@ -159,6 +161,8 @@ pub struct Transaction {
     pub has_queue_error: bool,
     /// Whether any queued command writes.
     pub has_writes: bool,
+    /// The same, but a script that declares `no-writes` does not count. Such a transaction waits for a pause.
+    pub is_pausable: bool,
     /// Whether any queued command may allocate memory.
     pub may_allocate: bool,
     /// Whether any queued command acts on the node or the connection rather than on keys.

@@ -12,7 +12,7 @@ use crate::data::value::{Hash, Text, ValueVariant};
 use super::access::{AccessTracker, AccessTracking};
 use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
-use super::entry::{Entry, EntryMeta, EntryRef};
+use super::entry::{AccessClock, Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
 use super::table::{Hash64, OccupiedSlot, Table};
 use super::tombstones::{Tombstones, expired_version, later_version};
@@ -158,6 +158,31 @@ impl Database {
                 let delta_bytes = self.access_tracker.touch(&mut entry, now_ms);
                 self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
             }
+        }
+    }
+
+    /// Sets the idle time or the frequency of `key`, if that is what the eviction policy tracks.
+    pub fn restore_access_clock(
+        &mut self,
+        key: &[u8],
+        idle_s: Option<u64>,
+        frequency: Option<u8>,
+        now_ms: u64,
+    ) {
+        let clock = match self.access_tracker.tracking() {
+            AccessTracking::Off => None,
+            AccessTracking::Recency => {
+                idle_s.map(|idle_s| AccessClock::from_idle_time(now_ms, idle_s))
+            }
+            AccessTracking::Frequency { .. } => {
+                frequency.map(|counter| AccessClock::from_frequency(now_ms, counter))
+            }
+        };
+        if let Some(clock) = clock
+            && let Some(mut entry) = self.table.slot(self.table.hash(key), key)
+        {
+            let delta_bytes = entry.modify(|entry| entry.set_clock(clock));
+            self.add_heap_bytes(delta_bytes);
         }
     }
 

@@ -371,6 +371,7 @@ impl Replica {
             is_legacy: false,
             is_origin: true,
             is_no_touch: false,
+            script_mode: Default::default(),
             in_script: false,
             is_reply_stored: false,
             reply_bytes_max: None,

@@ -27,6 +27,7 @@
 //! - `RunOnLeaderWithId` (26): as `RunOnLeader`, with a call id (`order::call_id`) before the requests.
 //! - `ForwardWritesPipelined` (28): the call's id, and that of the call which must be logged before it, or 0 (u64 each);
 //!   then as `ForwardWrites`. The response has the time that the call took on the leader, in us (u64).
+//! - `KillScripts` (29): 1 to kill functions, 0 for scripts (u8). The response has a `KillOutcome` (u8).
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
@@ -43,11 +44,12 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all};
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::error::Unavailable;
+use crate::base::limits::SCRIPT_KILL_TIMEOUT_MS;
 use crate::catalog::version;
 use crate::command::lua;
 use crate::features::eventual::PeerSync;
@@ -62,6 +64,7 @@ use crate::node::order::proxy::ProxyCall;
 use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
+use crate::node::script_watch::{KillOutcome, ScriptWatch};
 use crate::raft::response::{ERROR, OK, unsupported};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
 use crate::raft::{CurrentVote, Group, Member, MemberState, PeerCall, Transport};
@@ -109,6 +112,8 @@ pub struct Rpc {
     /// While this node proposes a split of its group: the ids of the learners that will form the new group.
     pub leaving_learners: RefCell<Vec<u64>>,
     pub accepted_calls: AcceptedCalls,
+    /// The long scripts of this node.
+    pub scripts: RefCell<ScriptWatch>,
 }
 
 impl Rpc {
@@ -158,6 +163,7 @@ impl Rpc {
             if let [OK, state] = call.await.unwrap_or_default()[..] {
                 rpc.sequencer
                     .on_leader_quorum(state != LEADS_WITHOUT_QUORUM);
+                rpc.scripts.borrow().set_leader_busy(state == RUNS_SCRIPT);
                 if state == RUNS_SCRIPT {
                     rpc.sequencer.on_leader_busy();
                 }
@@ -174,6 +180,34 @@ impl Rpc {
             false => 0,
         };
         vec![OK, state].into()
+    }
+
+    /// Kills the functions, or the scripts, that the other members of this group run.
+    pub async fn kill_peer_scripts(&self, is_function: bool) -> KillOutcome {
+        let own_id = self.group.state().node_id;
+        let request = Bytes::from(vec![PeerCall::KillScripts as u8, is_function.into()]);
+        let others = self.members().into_iter().filter(|(id, _)| *id != own_id);
+        let calls = others.map(|(_, address)| {
+            let call = self.transport.call(&address, request.clone());
+            net::with_timeout(Duration::from_millis(SCRIPT_KILL_TIMEOUT_MS), call)
+        });
+        let responses = join_all(calls).await.into_iter().flatten().flatten();
+        let outcomes = responses.filter_map(|response| match response[..] {
+            [OK, outcome] => KillOutcome::from_byte(outcome),
+            _ => None,
+        });
+        let outcome = outcomes.max().unwrap_or(KillOutcome::NotBusy);
+        if outcome == KillOutcome::Killed {
+            self.scripts.borrow().set_leader_busy(false);
+        }
+        outcome
+    }
+
+    pub fn handle_kill_scripts(&self, request: &[u8]) -> Bytes {
+        match request {
+            [kind] => vec![OK, self.scripts.borrow().kill(*kind == 1) as u8].into(),
+            _ => error("truncated request"),
+        }
     }
 
     async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardCallResult> {

@@ -22,6 +22,8 @@ pub struct AdmissionState {
     pub oom: OomGuard,
     /// This node has just lost the leadership, and its Sentinel clients may not know it yet.
     pub awaits_switch_master: bool,
+    /// A script is overdue, or one is refused.
+    pub has_long_script: bool,
     /// The cluster version (the feature level that all members support) is too old for some commands.
     is_cluster_version_outdated: bool,
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
@@ -47,6 +49,7 @@ impl AdmissionState {
             pause: None,
             oom: OomGuard::default(),
             awaits_switch_master: false,
+            has_long_script: false,
             // Requests can arrive before this core has the catalog (the replicated state other than keys), which holds
             // the cluster version.
             is_cluster_version_outdated: true,
@@ -83,6 +86,7 @@ impl AdmissionState {
         !self.redirects_to_leader
             && !is_restricted
             && !self.awaits_switch_master
+            && !self.has_long_script
             && !self.is_cluster_version_outdated
             && !self.oom.leader_reports_full()
     }

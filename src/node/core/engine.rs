@@ -16,10 +16,11 @@ use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
 use crate::base::error::no_quorum_message;
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
-use crate::base::metrics::{CoreMetrics, Rate, Stage};
+use crate::base::metrics::{CoreMetrics, Rates, Stage};
 use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
 use crate::client::DirectCommands;
+use crate::command::session::NodeIdentity;
 use crate::data::acl::Users;
 use crate::data::keyspace::VictimSearch;
 use crate::features::eventual::{EventualRunner, EventualState};
@@ -88,7 +89,7 @@ pub struct Engine {
     pub(in crate::node) auth_throttle: AuthThrottle,
     pub(in crate::node) sentinel_clients: SentinelClients,
     pub(in crate::node) metrics: CoreMetrics,
-    pub(in crate::node) command_rate: Rate,
+    pub(in crate::node) rates: Rates,
     pub(in crate::node) memory: MemoryUsage,
     pub(in crate::node) startup: Startup,
     pub(in crate::node) events: Sender<Event>,
@@ -113,6 +114,8 @@ pub struct DeferredWork {
     pub victim_search: Option<VictimSearch>,
     /// The Unix time at which the running defragmentation pass began.
     pub defrag_since_ms: Option<u64>,
+    /// On the Raft core: the monotonic times at which the usage rose above `maxmemory`, and was last seen there.
+    pub over_limit_ms: Option<(u64, u64)>,
     pub redelivery: RedeliverySchedule,
     /// A blocked client's command has failed in an outage, so no waiter is retried before the next tick.
     pub are_waiters_backing_off: bool,
@@ -219,6 +222,9 @@ impl Engine {
         }
         if let Some(raft) = &raft {
             raft.sequencer.set_memory_usage(memory.clone());
+            if let Some(cluster) = &raft.cluster {
+                cluster.rpc.scripts.replace(shared.scripts.clone());
+            }
             raft.groups
                 .iter()
                 .for_each(|groups| groups.attach_usage(shared.usage.clone()));
@@ -257,7 +263,7 @@ impl Engine {
             auth_throttle: AuthThrottle::default(),
             sentinel_clients,
             metrics: CoreMetrics::default(),
-            command_rate: Rate::default(),
+            rates: Rates::default(),
             startup: Startup::new(memory.bytes(), backend),
             memory,
             events,
@@ -314,6 +320,18 @@ impl Engine {
         match no_quorum_message(text).filter(|_| self.config.reports_no_quorum_as_loading()) {
             Some(message) => Error::new(format!("LOADING {message}")),
             None => Error::new(text),
+        }
+    }
+
+    /// What `HELLO` says about this node.
+    pub(in crate::node) fn identity(&self) -> NodeIdentity {
+        let is_leader = matches!(
+            self.status.raft.role,
+            RaftRole::Standalone | RaftRole::Leader { .. }
+        );
+        NodeIdentity {
+            is_cluster: self.admission.redirects() || self.catalog.is_partitioned(),
+            is_replica: !is_leader || self.catalog.has_active_source(),
         }
     }
 
@@ -468,9 +486,13 @@ impl Engine {
         submission.local.submitted_ms = clock::monotonic_ms();
         submission.local.is_overdue = self.overdue.is_batch_overdue();
         submission.local.sync |= self.may_not_know_min_durability();
+        let (counters, callers) = (&mut self.metrics.counters, &submission.local.callers);
+        counters.commands_proposed +=
+            callers.iter().filter(|caller| !caller.is_read).count() as u64;
         match &self.raft {
             Some(raft) => raft.sequencer.submit(submission),
             None => {
+                counters.core_commands_sent += callers.len() as u64;
                 let message = Message::Submit(submission.into());
                 self.outbox
                     .mailbox

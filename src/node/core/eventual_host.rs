@@ -59,7 +59,7 @@ impl Listener for EventualHost<'_> {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        let elapsed_us = self.metrics.record_call(spec.id, timing, error);
+        let elapsed_us = self.metrics.record_call(spec.id, timing, error.is_some());
         if let Some(elapsed_us) =
             elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
         {
@@ -103,7 +103,7 @@ impl Host for EventualHost<'_> {
             out.tracking
                 .on_command(spec, args, Some(caller), &mut out.mailbox);
         }
-        self.metrics.record_call(spec.id, timing, error)
+        self.metrics.record_call(spec.id, timing, error.is_some())
     }
 
     #[inline]

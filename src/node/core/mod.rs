@@ -4,6 +4,7 @@
 
 pub mod admission;
 pub mod auth_throttle;
+pub mod busy_core;
 pub mod engine;
 pub mod event;
 pub mod eventual_host;

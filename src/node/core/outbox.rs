@@ -11,15 +11,15 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
 use crate::base::metrics::{
-    AclLogEntry, COMMAND_EVENT, CoreMetrics, FAST_COMMAND_EVENT, SlowLogEntry, Timing,
+    AclLogEntry, COMMAND_EVENT, CoreMetrics, Counters, FAST_COMMAND_EVENT, SlowLogEntry, Timing,
     short_request_bytes_max,
 };
 use crate::base::slot::SlotRange;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::session::Session;
 use crate::command::{
-    ChangeOrigin, EXEC_ID, Fanout, Flags, Listener, PermissionDenial, Spec, custom, mutation,
-    secret,
+    ChangeOrigin, EXEC_ID, Fanout, Flags, Listener, LongScript, PermissionDenial, Spec, custom,
+    mutation, secret,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
@@ -27,13 +27,14 @@ use crate::data::value::Digest;
 use crate::features::changes::ChangeBuffer;
 use crate::features::pubsub::{PubSub, for_each_change_feed_record};
 use crate::features::tracking::{self, ClientRef, Tracking};
-use crate::net::resp::{Args, Reply, encode_bulk};
+use crate::net::resp::{Args, Error, Reply, encode_bulk};
 use crate::node::cluster::digests::DigestSample;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::shard::{Caller, Delivery, ForwardedCommand, Host, ShardMessage, WaiterId};
 
+use super::busy_core::CoreScripts;
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
 use super::pop_tracker::PopTracker;
@@ -63,12 +64,14 @@ pub(in crate::node) struct Outboxes {
     next_slowlog_id: Arc<AtomicU64>,
     latency_us_min: u64,
     acl_log_len_max: usize,
+    next_acl_log_id: Arc<AtomicU64>,
     pub pubsub: PubSub,
     pub monitors: Monitors,
     pub tracking: Tracking,
     pub psync: Primary,
     pub routing: RoutingState,
     pub pops: PopTracker,
+    pub scripts: CoreScripts,
     /// The keyspace events that must be recorded for notifications, client tracking, the change feed or Redis replicas.
     pub wanted_events: EventSet,
     /// Buffers this shard's changes for the change feed, if the feed is enabled.
@@ -106,6 +109,7 @@ impl Outboxes {
             next_slowlog_id: shared.next_slowlog_id,
             latency_us_min: 0,
             acl_log_len_max: 0,
+            next_acl_log_id: shared.next_acl_log_id,
             pubsub: PubSub::new(
                 core,
                 layout,
@@ -117,6 +121,7 @@ impl Outboxes {
             psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
             routing: RoutingState::new(shared.usage),
             pops: PopTracker::default(),
+            scripts: CoreScripts::new(core, shared.scripts),
             wanted_events: EventSet::NONE,
             change_buffer: change_buffer.map(|(changes, shard)| changes.change_buffer(shard)),
         };
@@ -154,6 +159,7 @@ impl Outboxes {
         self.latency_us_min = latency_ms_min.saturating_mul(1000);
         self.acl_log_len_max = config.acl_log_len_max();
         self.slow_threshold_us = self.slowlog_us_min.min(self.latency_us_min);
+        self.scripts.configure(config);
         self.pubsub.configure(config);
         self.tracking.set_keys_max(config.tracked_keys_max());
         self.refresh_observers();
@@ -193,8 +199,7 @@ impl Outboxes {
             first_ms: now_ms,
             last_ms: now_ms,
         };
-        let core_position = (self.core, self.layout.cores);
-        metrics.record_denial(refusal, core_position, self.acl_log_len_max);
+        metrics.record_denial(refusal, &self.next_acl_log_id, self.acl_log_len_max);
     }
 
     /// Whether `MONITOR` or the slow log needs every command that a script calls.
@@ -370,7 +375,7 @@ impl Outboxes {
         self.send(core, Message::Response(request_id, Box::new(response)));
     }
 
-    pub(in crate::node) fn flush(&mut self) {
+    pub(in crate::node) fn flush(&mut self, counters: &mut Counters) {
         if self.layout.cores == 1 {
             return self.pubsub.mark_sent_to_cores();
         }
@@ -388,6 +393,7 @@ impl Outboxes {
         for core in 0..self.layout.cores {
             if !self.reads[core].callers.is_empty() {
                 let reads = std::mem::take(&mut self.reads[core]);
+                counters.core_commands_sent += reads.callers.len() as u64;
                 self.mailbox.mesh.send(core, Message::Reads(reads.into()));
             }
             if !self.replies[core].callers.is_empty() || !self.replies[core].zero_copy.is_empty() {
@@ -436,6 +442,16 @@ impl<C: Clients> Listener for ShardHost<'_, C> {
     #[inline]
     fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         self.outbox.monitor_script_call(db, spec, args);
+    }
+
+    fn on_long_script(&mut self, script: LongScript) -> Option<Error> {
+        self.outbox
+            .scripts
+            .on_progress(script, self.clients, self.metrics)
+    }
+
+    fn on_long_script_end(&mut self, exhausted: Option<u64>) {
+        self.outbox.scripts.on_end(exhausted);
     }
 
     fn on_cross_slot_access(&mut self) {
@@ -499,6 +515,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             client: client.unwrap_or_default(),
         };
         self.outbox.record_denial(self.metrics, denial);
+        self.metrics.commands.record_rejected(spec.id);
     }
 
     #[inline]
@@ -664,16 +681,13 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         timing: Timing,
         reply: &Reply<'_>,
     ) {
-        let error = match reply {
-            Reply::Error(error) => Some(&*error.0),
-            _ => None,
-        };
-        if self.outbox.tracking.is_active() && error.is_none() {
+        let has_failed = matches!(reply, Reply::Error(_));
+        if self.outbox.tracking.is_active() && !has_failed {
             self.outbox
                 .tracking
                 .on_command(spec, args, caller, &mut self.outbox.mailbox);
         }
-        let elapsed_us = self.metrics.record_call(spec.id, timing, error);
+        let elapsed_us = self.metrics.record_call(spec.id, timing, has_failed);
         if let (Some(elapsed_us), Some(caller)) = (elapsed_us, caller)
             && elapsed_us >= self.outbox.slow_threshold_us
         {

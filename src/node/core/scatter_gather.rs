@@ -42,6 +42,8 @@ pub enum CoreRequest {
     KillClients(ClientFilter),
     /// Apply `CONFIG SET`. Carries its pairs of name and value, and the names of the node-local settings among them.
     Configure(Vec<(String, String)>, Vec<Name>),
+    /// Raft core: send a change of the node's state to all cores. So every core sees concurrent changes in one order.
+    ChangeAllCores(Box<CoreRequest>),
     /// A no-op. The response shows that the core has processed its earlier messages.
     Barrier,
     /// Start or end a client pause.
@@ -73,6 +75,12 @@ pub enum CoreRequest {
     Unblock(u64, bool),
     /// Look up the connection with this `CLIENT ID`.
     FindClient(u64),
+    /// Raft core: kill the functions, or the scripts, that the other members run.
+    KillPeerScripts {
+        is_function: bool,
+    },
+    /// `MEMORY PURGE`: return free memory to the OS.
+    PurgeMemory,
     /// Cancel a pending `SHUTDOWN`.
     AbortShutdown,
     /// The subscribed channels and patterns.
@@ -130,12 +138,18 @@ pub enum CoreResponse {
 #[derive(Debug, Default)]
 pub struct CoreReport {
     pub metrics: CoreMetrics,
-    pub commands_per_second: f64,
+    /// Commands, input bytes and output bytes per second.
+    pub rates: [f64; 3],
+    /// For how long the running defragmentation pass has lasted, and the usage has exceeded `maxmemory`.
+    pub defrag_ms: Option<u64>,
+    pub memory_excess_ms: u64,
     pub client_count: usize,
     /// Clients that wait for a key, the end of a pause, or other nodes.
     pub blocked_clients: usize,
     /// Keys of this core's shard that clients are blocked on.
     pub blocking_keys: usize,
+    /// Those of them on which an `XREADGROUP` waits, which their deletion unblocks.
+    pub group_blocking_keys: usize,
     pub clients_with_timeout: usize,
     /// The number of clients that have watched keys (`WATCH`).
     pub watching_clients: usize,
@@ -146,8 +160,9 @@ pub struct CoreReport {
     pub dataset_bytes: u64,
     /// The process's memory use, sampled before this report allocated any.
     pub used_bytes: u64,
-    /// Memory in the connections' request and reply buffers.
+    /// The memory of the clients' connections, and of the replicas'.
     pub clients_bytes: u64,
+    pub replicas_bytes: u64,
     pub keyspace: Vec<KeyspaceInfo>,
     /// Statistics of the eventually consistent databases.
     pub eventual: ReplicaStats,
@@ -253,6 +268,8 @@ pub enum Continuation {
         old_form: bool,
     },
     Done,
+    /// On the Raft core: all cores have applied a change. Holds the core that asked for it, and the id of its request.
+    AllCoresChanged(usize, u64),
     /// `CONFIG SET`. Its reply waits for a `Barrier` on all cores, so that every core has received the node status that
     /// results from the new settings.
     ConfigSet,

@@ -8,6 +8,7 @@ use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
 use crate::node::groups::usage::PartitioningStats;
 use crate::node::order::memory_usage::MemoryUsage;
+use crate::node::script_watch::ScriptWatch;
 use crate::psync::HasReplicas;
 use crate::rt::Backend;
 use crate::shard::Fences;
@@ -32,6 +33,9 @@ pub struct SharedState {
     pub backend: Backend,
     /// The id of the next slow log entry. It is shared so that ids order the entries of all cores.
     pub next_slowlog_id: Arc<AtomicU64>,
+    /// The id of the next `ACL LOG` entry.
+    pub next_acl_log_id: Arc<AtomicU64>,
+    pub scripts: ScriptWatch,
     /// A Sentinel has named this node as the master.
     pub has_sentinel_clients: Arc<AtomicBool>,
 }
@@ -46,6 +50,8 @@ impl SharedState {
             change_feed: None,
             user_file: None,
             next_slowlog_id: Arc::default(),
+            next_acl_log_id: Arc::default(),
+            scripts: ScriptWatch::default(),
             has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),
             usage: PartitioningStats::default(),

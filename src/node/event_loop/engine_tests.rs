@@ -12,7 +12,6 @@ use crate::base::layout::Layout;
 use crate::base::limits::{
     EXPIRE_SCAN_KEYS, OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX,
 };
-use crate::base::metrics::Counters;
 use crate::base::slot::slot_of;
 use crate::client::{Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::WatchedKey;
@@ -36,8 +35,6 @@ impl Clients for NoClients {
     }
 
     fn for_each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
-
-    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, _id: u64) {}
 

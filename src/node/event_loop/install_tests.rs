@@ -14,7 +14,6 @@ use futures::stream::{self, StreamExt};
 use crate::base::config::{Config, Name, Startup};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
-use crate::base::metrics::Counters;
 use crate::base::slot::slot_of;
 use crate::base::sync::block_on;
 use crate::client::{Client, ClientView, Clients, INTERNAL_CLIENT, WaitHandle};
@@ -62,8 +61,6 @@ impl Clients for SamplingFrontend {
     }
 
     fn for_each(&mut self, _show: &mut dyn FnMut(ClientView<'_>)) {}
-
-    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, _id: u64) {}
 

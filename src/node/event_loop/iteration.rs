@@ -109,6 +109,7 @@ impl EventLoop {
         if now_ms >= self.next_tick_ms || self.next_tick_ms - now_ms > TICK_MS {
             self.next_tick_ms = now_ms + TICK_MS;
             core.tick_clients();
+            core.with_clients(Engine::collect_counters);
             core.engine().tick();
             core.release_idle_memory();
         }

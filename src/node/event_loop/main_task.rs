@@ -3,7 +3,6 @@
 //!
 //! An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions, timers and other cores wake it.
 
-use std::cell::RefCell;
 use std::io;
 use std::ops::DerefMut;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
-use crate::rt::{Completion, Parker, Ring, allocator, blocking, preempt};
+use crate::rt::{Completion, Parker, Ring, blocking, preempt};
 
 use super::frontend::Frontend;
 use super::handoff::Handoff;
@@ -52,14 +51,14 @@ impl<F: Frontend> CoreTask<F> {
     /// # Errors
     /// If an operation on the ring fails.
     pub async fn run(&mut self) -> io::Result<()> {
-        let deferred = RefCell::new(Vec::new());
-        if self.engine.raft.is_none() || self.engine.shard.is_none() {
-            return self.run_loop(&deferred).await;
+        if self.engine.shard.is_none() {
+            return self.run_loop().await;
         }
         let (ring, parker) = (self.ring.clone(), self.parker.clone());
         // A long script is preempted periodically so that the Raft tasks can run. I/O completions for client
-        // connections are deferred to the next event loop iteration.
+        // connections are deferred to the next event loop iteration, or to the script once it is overdue.
         let serve_raft = async || {
+            let deferred = ring.deferred_completions();
             let mut completions = deferred.take();
             blocking::set_inline_sync_allowed(false);
             for _ in 0..RAFT_YIELDS_MAX {
@@ -73,17 +72,15 @@ impl<F: Frontend> CoreTask<F> {
             // Polling the ring has consumed the notifications that were meant for the main task.
             parker.notify();
         };
-        preempt::run(self.run_loop(&deferred), serve_raft).await?
+        preempt::run(self.run_loop(), serve_raft).await?
     }
 
-    /// Runs the event loop until shutdown. `deferred` collects the I/O completions that arrive while a long script is
-    /// preempted.
-    async fn run_loop(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
+    /// Runs the event loop until shutdown.
+    async fn run_loop(&mut self) -> io::Result<()> {
         let mut event_loop = EventLoop::new(self.parker.clone());
         let mut io = RingIo {
             core: self,
             completions: Vec::with_capacity(1024),
-            deferred,
             idle: IdleDetector::default(),
         };
         let (mut draining_until_ms, mut drained) = (None, false);
@@ -124,7 +121,8 @@ impl<F: Frontend> CoreTask<F> {
                 core.handoff.poll(engine, frontend, &core.parker);
             }
             let sleep_max = core.engine.sleep_duration(iteration.until_tick);
-            io.completions.append(&mut deferred.borrow_mut());
+            io.completions
+                .append(&mut core.ring.deferred_completions().borrow_mut());
             let has_work = || core.engine.has_work() || core.frontend.has_work();
             core.ring
                 .submit_and_wait(&mut io.completions, iteration.is_busy, sleep_max, has_work)
@@ -138,8 +136,6 @@ struct RingIo<'a, F> {
     core: &'a mut CoreTask<F>,
     /// The I/O completions that the next iteration handles.
     completions: Vec<Completion>,
-    /// The I/O completions that arrived while a long script was preempted.
-    deferred: &'a RefCell<Vec<Completion>>,
     idle: IdleDetector,
 }
 
@@ -187,10 +183,9 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
 
     fn release_idle_memory(&mut self) {
         // Completions that were deferred during a script's preemption still refer to the ring's buffers.
-        if self.idle.tick() && self.deferred.borrow().is_empty() {
-            self.engine().release_idle_memory();
+        if self.idle.tick() && self.core.ring.deferred_completions().borrow().is_empty() {
             self.core.ring.release_buffers();
-            allocator::release_unused_memory();
+            self.engine().release_idle_memory();
         }
     }
 
@@ -203,8 +198,8 @@ impl<F: Frontend> CoreIo for RingIo<'_, F> {
     }
 
     fn run_inline_writes(&mut self) -> io::Result<bool> {
-        self.completions.append(&mut self.deferred.borrow_mut());
-        self.core.ring.run_inline_writes(&mut self.completions)
+        let ring = &self.core.ring;
+        ring.run_inline_writes(&mut ring.deferred_completions().borrow_mut())
     }
 
     fn flush(&mut self, now_ms: u64) {

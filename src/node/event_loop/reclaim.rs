@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::DirectCommands;
@@ -16,7 +17,7 @@ use crate::node::core::message::Message;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
-use crate::rt::memory;
+use crate::rt::{allocator, memory};
 use crate::shard::{Caller, Shard};
 
 /// The longest defragmentation slice after a short iteration, whose replies may wait for it.
@@ -82,9 +83,28 @@ impl Engine {
         }
     }
 
-    /// Frees the log cache of a node that has become idle.
+    /// On the Raft core: measures for how long the usage exceeds the memory limit.
+    pub(super) fn time_memory_excess(&mut self) {
+        let limit = self.status.degraded.memory_limit_bytes;
+        let is_over = self.raft.is_some() && limit > 0 && self.memory.bytes() > limit;
+        let now_ms = clock::monotonic_ms();
+        let (since_ms, last_ms) = self.deferred.over_limit_ms.unwrap_or((now_ms, now_ms));
+        self.metrics.counters.memory_excess_ms += now_ms - last_ms;
+        self.deferred.over_limit_ms = is_over.then_some((since_ms, now_ms));
+    }
+
+    /// Frees the log cache, and returns this core's free memory to the OS.
     pub(super) fn release_idle_memory(&self) {
         self.raft.iter().for_each(RaftCore::release_log_cache);
+        allocator::release_unused_memory();
+    }
+
+    /// `MEMORY PURGE`: also ends a pause of defragmentation.
+    pub(in crate::node) fn purge_memory(&mut self) {
+        self.release_idle_memory();
+        if let Some(shard) = &mut self.shard {
+            shard.compaction().resume();
+        }
     }
 
     /// Runs the maintenance that was postponed while another shard had borrowed this shard's keyspace for a multi-shard

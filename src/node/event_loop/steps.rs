@@ -25,6 +25,9 @@ impl Engine {
             raft.sequencer.start_iteration();
         }
         self.admission.end_pause_when_due();
+        let users = Some(&self.users).filter(|_| self.knows_users());
+        self.outbox.scripts.set_users(users);
+        self.admission.has_long_script = self.outbox.scripts.watch.may_refuse();
         let role = self.status.raft.role;
         self.admission.awaits_switch_master = self.sentinel_clients.observe_role(role, self.now_ms);
     }
@@ -75,9 +78,10 @@ impl Engine {
         self.report_reads_to_leader();
         self.tick_pops();
         self.trim_side_structures();
+        self.time_memory_excess();
         self.defragment(DEFRAG_SLICE_PER_TICK);
-        self.command_rate
-            .sample(self.now_ms, self.metrics.counters.commands_processed);
+        self.outbox.scripts.set_identity(self.identity());
+        self.rates.sample(self.now_ms, &self.metrics.counters);
     }
 
     /// On the Raft core: announces a new leader on the `+switch-master` channel, as Redis Sentinel does. It does so one
@@ -165,7 +169,7 @@ impl Engine {
         if self.eventual.is_enabled() {
             self.eventual.flush(&mut self.outbox.mailbox);
         }
-        self.outbox.flush();
+        self.outbox.flush(&mut self.metrics.counters);
         self.defragment_after_commands();
         proposed
     }

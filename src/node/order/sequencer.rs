@@ -150,6 +150,8 @@ pub struct SequencerCounts {
     pub forwarded_batches_proposed: u64,
     pub read_index_rounds: u64,
     pub proposals_failed: u64,
+    /// Entries proposed since [`Sequencer::take_proposed_count`] was last called.
+    proposed: u64,
 }
 
 impl Sequencer {
@@ -436,6 +438,10 @@ impl Sequencer {
         state.schedule.needs_poll |= state.eviction.needs_eviction_entry();
     }
 
+    pub fn take_proposed_count(&self) -> u64 {
+        std::mem::take(&mut self.state.borrow_mut().counts.proposed)
+    }
+
     /// The handle that wakes the core that runs Raft.
     pub fn parker(&self) -> &Parker {
         &self.parker
@@ -593,6 +599,7 @@ impl SequencerState {
                 break;
             }
             proposed = true;
+            self.counts.proposed += 1;
         }
         proposed
     }

@@ -341,6 +341,7 @@ fn new_rpc(
         reads_by_lease: Cell::new(false),
         leaving_learners: RefCell::default(),
         accepted_calls: AcceptedCalls::default(),
+        scripts: RefCell::default(),
     })
 }
 

@@ -134,7 +134,7 @@ pub(super) fn log_in(
         client: client.client_list_line(),
     };
     engine.outbox.record_denial(&mut engine.metrics, denial);
-    engine.metrics.record_error_reply("WRONGPASS");
+    engine.metrics.commands.record_failure(request.spec.id);
     let seq = client.reserve_remote_reply();
     engine
         .auth_throttle

@@ -9,9 +9,7 @@ use crate::features::eventual;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
 use crate::net::tls;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{
-    Continuation, CoreRequest, CoreResponse, Gather, to_each_core,
-};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
 use crate::node::raft_core::SaveKind;
 use crate::rt;
 use crate::shard::Caller;
@@ -159,17 +157,17 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
             ))),
         );
     }
-    // Each core applies the change to its own copy of the configuration, so concurrent changes do not overwrite each
-    // other.
+    // Each core applies the change to its own copy of the configuration, so concurrent changes of different settings
+    // do not overwrite each other.
     let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
     let words: Vec<String> = request.args.iter_from(2).map(text).collect();
     let pairs = words.chunks_exact(2);
     let pairs = pairs.map(|pair| (pair[0].clone(), pair[1].clone()));
     let local = changes.local;
     let has_local_changes = !local.is_empty() || changes.password.is_some();
-    let query = CoreRequest::Configure(pairs.collect(), local);
+    let query = CoreRequest::ChangeAllCores(CoreRequest::Configure(pairs.collect(), local).into());
     if changes.cluster_wide.is_empty() && changes.password.is_none() {
-        return engine.query_all_cores(client, request.id, query, Continuation::ConfigSet);
+        return engine.query_raft_core(client, request.id, query, Continuation::ConfigSet);
     }
     if acl::catalog_write_must_wait(engine, client) {
         return Flow::Retry;
@@ -177,7 +175,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     // Apply the node-local settings without waiting for the cores' responses. They take effect by the time that the
     // cluster-wide settings are committed.
     if has_local_changes {
-        let queries = to_each_core(0..engine.layout.cores, query);
+        let queries = [(engine.layout.raft_core, query)];
         engine.scatter_gather.scatter(
             &mut engine.outbox.mailbox,
             (INTERNAL_CLIENT, 0),

@@ -9,6 +9,7 @@
 //!   timeout.
 //! - During `CLIENT PAUSE`, a request stays in its connection's bounded input buffer, and is retried when the pause
 //!   ends. A transaction that has started executing runs to completion.
+//! - While a script is overdue, a command gets `-BUSY`.
 //! - If memory is full, a command that needs memory is rejected, or waits while memory is being freed.
 //! - A command that needs a newer cluster version is rejected, so that no older node finds it in the log.
 //! - A follower in redirect mode replies with the leader's address. So does a witness (a voter that stores no data),
@@ -23,7 +24,8 @@ use crate::client::{Client, Flow};
 use crate::command::session::Transaction;
 use crate::command::{
     ERROR_REPLY_ID, Flags, Group, Keys, ONCE_ID, READ_ONLY, Route, SOURCE_BATCH_ID, Spec,
-    check_permission, decode_queued_command, may_write_while_replicating, mutation, placement,
+    check_permission, declares_no_writes, decode_queued_command, may_write_while_replicating,
+    mutation, placement,
 };
 use crate::data::acl::Permission;
 use crate::net::resp::{Args, Error};
@@ -59,7 +61,10 @@ impl Engine {
     ) -> Result<&'static Spec, Flow> {
         match resolved {
             // Even immediate replies queue after pending ones, so they count towards the limit on pending replies.
-            _ if client.is_full() => Err(Flow::Retry),
+            _ if client.is_full() => {
+                client.script.on_request_held(self.now_ms);
+                Err(Flow::Retry)
+            }
             Ok(spec) if client.session.login.is_unrestricted() => {
                 match self.admission.is_unrestricted() {
                     true => Ok(spec),
@@ -94,7 +99,10 @@ impl Engine {
         args: Args<'_>,
     ) -> Result<&'static Spec, Flow> {
         client.session.last_command = spec.name;
-        if self.is_command_paused(client, spec) {
+        if let Some(error) = self.long_script_error(client, spec, args) {
+            return Err(self.refuse(client, error));
+        }
+        if self.is_command_paused(client, spec, args) {
             client.is_postponed = true;
             return Err(Flow::Retry);
         }
@@ -206,16 +214,21 @@ impl Engine {
         (phase == SourcePhase::Loading && reads_keys).then_some(FULL_SYNC_IN_PROGRESS)
     }
 
-    fn is_command_paused(&self, client: &Client, spec: &Spec) -> bool {
+    fn is_command_paused(&self, client: &Client, spec: &Spec, args: Args<'_>) -> bool {
         let writes = || match &client.session.transaction {
-            Some(transaction) => spec.name == "exec" && transaction.has_writes,
-            None => spec.writes() || spec.is_publish_command(),
+            Some(transaction) => spec.name == "exec" && transaction.is_pausable,
+            None => self.is_pausable(spec, args),
         };
         let pause = self.admission.pause();
         let is_held = pause.is_some_and(|pause| pause.pauses_all || writes())
             || (self.must_await_switch_master(client) && writes());
         // Pausing a replica's acknowledgements would get it disconnected.
         is_held && !client.session.is_exec_in_progress() && client.replica.is_none()
+    }
+
+    /// Whether `CLIENT PAUSE WRITE` holds a command back.
+    pub(super) fn is_pausable(&self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.is_publish_command() || spec.writes() && !declares_no_writes(&self.catalog, spec, args)
     }
 
     /// The error for a command that needs a newer cluster version.
@@ -398,7 +411,7 @@ impl Engine {
     }
 
     /// Whether clients can be authenticated: see `user_source`. A standalone node always knows its users.
-    pub(super) fn knows_users(&self) -> bool {
+    pub(in crate::node) fn knows_users(&self) -> bool {
         self.are_users_known || !self.status.has_peers()
     }
 

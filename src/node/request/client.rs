@@ -2,7 +2,7 @@
 
 use crate::base::clock;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::command::session::ReplyMode;
+use crate::command::session::{INVALID_NAME, ReplyMode, is_valid_name};
 use crate::command::{parse_consistency, parse_durability, parse_timeout_ms};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 use crate::node::core::admission::Pause;
@@ -89,21 +89,13 @@ pub(super) const HANDLERS: SessionHandlers = &[
     }),
     ("client|pause", pause),
     ("client|unpause", |engine, client, request| {
-        engine.query_all_cores(
-            client,
-            request.id,
-            CoreRequest::Pause(None),
-            Continuation::Done,
-        )
+        engine.change_all_cores(client, request.id, CoreRequest::Pause(None))
     }),
     ("client|unblock", waiting::unblock),
     ("client|durability", durability),
     ("client|consistency", consistency),
     ("client|maint_notifications", maintenance::set_notifications),
 ];
-
-pub(super) const INVALID_NAME: Error =
-    Error::from_static("ERR Client names cannot contain spaces, newlines or special characters.");
 
 impl Client {
     /// Names the connection.
@@ -117,11 +109,6 @@ impl Client {
         self.session.name = name.to_vec();
         Ok(())
     }
-}
-
-/// Whether `name` has only printable ASCII characters other than space.
-pub(super) fn is_valid_name(name: &[u8]) -> bool {
-    name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
 /// `CLIENT SETINFO LIB-NAME|LIB-VER value`
@@ -298,8 +285,7 @@ pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'
                 until_ms: clock::monotonic_ms().saturating_add(timeout_ms),
                 pauses_all: !args.is(3, "write"),
             };
-            let query = CoreRequest::Pause(Some(pause));
-            engine.query_all_cores(client, request.id, query, Continuation::Done)
+            engine.change_all_cores(client, request.id, CoreRequest::Pause(Some(pause)))
         }
         Err(error) => engine.refuse(client, error),
     }

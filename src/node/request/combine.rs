@@ -11,7 +11,7 @@ use crate::client::{
     Clients, SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
 };
 use crate::command::session::RedirectLookup;
-use crate::command::{EXEC_ID, acl_replies, built_in_command, by_id, latency, memory};
+use crate::command::{EXEC_ID, acl_replies, built_in_command, by_id, latency, lua, memory};
 use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
@@ -19,7 +19,9 @@ use crate::net::resp::{Error, OwnedArgs, Reply, encode};
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{self, Continuation, CoreRequest, CoreResponse, Gather};
+use crate::node::core::scatter_gather::{
+    self, Continuation, CoreReport, CoreRequest, CoreResponse, Gather,
+};
 use crate::psync::insert_replica_fields;
 use crate::rt;
 
@@ -54,6 +56,11 @@ impl Engine {
         }
         if let Continuation::SubscriptionsForPeer(response) = &gather.continuation {
             return response.respond(&merge_subscriptions(&gather.responses));
+        }
+        if let Continuation::AllCoresChanged(core, request_id) = gather.continuation {
+            return self
+                .outbox
+                .respond(core, request_id, CoreResponse::Done(Ok(())));
         }
         monitor::activate(self, &gather, clients);
         let mut reply = None;
@@ -228,7 +235,7 @@ impl Engine {
     /// Merges the cores' statistics reports into the metrics of the whole node.
     fn merge_reports(&self, responses: &[CoreResponse]) -> MetricsSnapshot {
         let mut snapshot = MetricsSnapshot::default();
-        let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
+        let mut all = metrics::CoreMetrics::default();
         let (mut subscriptions, mut tracked) =
             (SubscriptionStats::default(), TrackingStats::default());
         let mut used_bytes = self.memory.bytes();
@@ -236,24 +243,14 @@ impl Engine {
         let mut watched_keys = std::collections::HashSet::new();
         for report in payloads!(Report in responses) {
             all.merge(&report.metrics);
-            commands_per_second += report.commands_per_second;
+            add_gauges(&mut snapshot, report);
             subscriptions.merge(&report.subscriptions);
             tracked.merge(&report.tracking);
-            snapshot.clients.connected += report.client_count;
-            snapshot.clients.blocked += report.blocked_clients;
-            snapshot.clients.blocking_keys += report.blocking_keys;
-            snapshot.clients.blocked_with_timeout += report.clients_with_timeout;
-            snapshot.clients.watching += report.watching_clients;
             watched_keys.extend(report.watched_keys.iter().copied());
-            let clients = &mut snapshot.clients;
-            clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
-            clients.output_bytes_max = clients.output_bytes_max.max(report.output_bytes_max);
             eventual.add(report.eventual);
             let fields = report.eventual_sync_info_fields.iter().cloned();
             snapshot.eventual.extend(fields);
-            snapshot.memory.dataset_bytes += report.dataset_bytes;
             used_bytes = used_bytes.min(report.used_bytes);
-            snapshot.memory.clients_bytes += report.clients_bytes;
             add_key_counts(&mut snapshot.keyspace, &report.keyspace);
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
@@ -281,7 +278,6 @@ impl Engine {
         snapshot.clients.tracking = tracked.clients;
         snapshot.stats.tracking_counts = [tracked.keys, tracked.items, tracked.prefixes.len()];
         snapshot.stats.pubsub_counts = subscriptions.name_hashes.map(|names| names.len());
-        snapshot.stats.commands_per_second = commands_per_second;
         snapshot.server = self.server_info();
         snapshot.cpu = cpu_usage();
         fill_process_memory_info(&mut snapshot.memory, self.memory.peak_bytes());
@@ -294,6 +290,14 @@ impl Engine {
         memory.script_limit_bytes = self.catalog.script_limits().memory_bytes;
         memory.policy = self.catalog.eviction().name();
         (memory.scripts, memory.scripts_bytes) = self.catalog.script_stats();
+        (
+            memory.compiled_scripts_bytes,
+            memory.compiled_functions_bytes,
+        ) = lua::compiled_bytes();
+        let defrag = self
+            .active_defrag
+            .filter(|_| snapshot.stats.defrag_ms.is_some());
+        memory.defrag_percent = defrag.map_or(0, |defrag| defrag.cpu_percent);
         memory.functions = self.catalog.function_count();
         for (_, library) in self.catalog.libraries() {
             memory.libraries += 1;
@@ -319,6 +323,7 @@ impl Engine {
                 u128::from(self.startup.started_ms) << 32 | u128::from(std::process::id())
             ),
             process_id: std::process::id(),
+            is_supervised: self.config.supervised(),
             port: self.config.client_port(),
             bind: self.config.bind().join(","),
             redirects: self.admission.redirects(),
@@ -345,6 +350,33 @@ impl Engine {
             consistency: self.default_guarantees.consistency.to_string(),
         }
     }
+}
+
+/// Adds a core's current values, other than its counters, to those of the node.
+fn add_gauges(snapshot: &mut MetricsSnapshot, report: &CoreReport) {
+    let MetricsSnapshot {
+        clients,
+        memory,
+        stats,
+        ..
+    } = snapshot;
+    clients.connected += report.client_count;
+    clients.blocked += report.blocked_clients;
+    clients.blocking_keys += report.blocking_keys;
+    clients.group_blocking_keys += report.group_blocking_keys;
+    clients.blocked_with_timeout += report.clients_with_timeout;
+    clients.watching += report.watching_clients;
+    clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
+    clients.output_bytes_max = clients.output_bytes_max.max(report.output_bytes_max);
+    memory.dataset_bytes += report.dataset_bytes;
+    memory.clients_bytes += report.clients_bytes;
+    memory.replicas_bytes += report.replicas_bytes;
+    let [commands, input_bytes, output_bytes] = report.rates;
+    stats.commands_per_second += commands;
+    stats.input_bytes_per_second += input_bytes;
+    stats.output_bytes_per_second += output_bytes;
+    stats.defrag_ms = stats.defrag_ms.max(report.defrag_ms);
+    stats.memory_excess_ms += report.memory_excess_ms;
 }
 
 /// Merges the subscriptions of all cores and of the nodes that responded.
@@ -422,6 +454,7 @@ fn add_key_counts(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
         sum.database = info.database;
         sum.keys += info.keys;
         sum.expires += info.expires;
+        sum.ttl_ms_sum += info.ttl_ms_sum;
         sum.volatile_hashes += info.volatile_hashes;
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
         }
         (b"set-active-expire", 3) => {
             let query = CoreRequest::SetActiveExpire(args.get(2) != b"0");
-            return engine.query_all_cores(client, request.id, query, Continuation::Done);
+            return engine.change_all_cores(client, request.id, query);
         }
         (b"reload", 2) => {
             return engine.query_all_cores(

@@ -29,9 +29,13 @@ pub(super) const HANDLERS: SessionHandlers = &[
         "memory|doctor",
         report_handler!(|_| Continuation::MemoryDoctor),
     ),
-    // Nothing to do: the allocator releases free memory by itself, within about 10 ms.
-    ("memory|purge", |_, client, _| {
-        reply_now(client, Ok(Reply::Ok))
+    ("memory|purge", |engine, client, request| {
+        engine.query_all_cores(
+            client,
+            request.id,
+            CoreRequest::PurgeMemory,
+            Continuation::Done,
+        )
     }),
     ("memory|malloc-stats", |_, client, _| {
         reply_now(client, Ok(Reply::Verbatim(NO_ALLOCATOR_STATS.into())))

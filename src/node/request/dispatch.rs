@@ -1,12 +1,13 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
 use crate::base::config::Durability;
+use crate::base::metrics::error_reply_total;
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
 use crate::command::session::Role;
 use crate::command::{
-    Flags, Group, KeyScope, Keys, Route, Spec, is_db_independent, is_replicaof_command, mutation,
-    resolve, runs_script,
+    Flags, Group, KeyScope, Keys, Route, Spec, by_name, is_db_independent, is_replicaof_command,
+    may_be_provisional, mutation, resolve, runs_script,
 };
 use crate::data::keyspace::Hash64;
 use crate::features::tracking::clear_caching_override;
@@ -84,6 +85,10 @@ impl Engine {
         resolved: &ResolvedCommand,
         args: Args<'_>,
     ) -> Flow {
+        let (errors, calls) = (
+            error_reply_total(),
+            self.metrics.counters.commands_processed,
+        );
         let flow = match self.outbox.monitors.is_active {
             false => self.handle_request(client, id, resolved, args),
             true => self.handle_monitored(client, id, resolved, args),
@@ -91,7 +96,36 @@ impl Engine {
         if client.has_subscriber_counts() && flow != Flow::Retry {
             client.subscriber_counts = None;
         }
+        if error_reply_total() != errors && self.metrics.counters.commands_processed == calls {
+            self.record_rejection(resolved, args);
+        }
         flow
+    }
+
+    /// Counts a request that got an error without running.
+    #[cold]
+    fn record_rejection(&mut self, resolved: &ResolvedCommand, args: Args<'_>) {
+        let with_wrong_arity = || {
+            let command = by_name(args.get(0))?;
+            let is_named = |sub: &&Spec| {
+                sub.name
+                    .split_once('|')
+                    .is_some_and(|(_, name)| args.is(1, name))
+            };
+            match command.subcommands.is_empty() || args.len() == 1 {
+                true => Some(command),
+                false => command.subcommands.iter().find(is_named),
+            }
+        };
+        if let Some(spec) = resolved
+            .spec
+            .as_ref()
+            .ok()
+            .copied()
+            .or_else(with_wrong_arity)
+        {
+            self.metrics.commands.record_rejected(spec.id);
+        }
     }
 
     #[cold]
@@ -154,7 +188,19 @@ impl Engine {
     fn queue_or_route(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         if client.session.transaction.is_some() {
             return match handler_in_multi(request.spec) {
-                Some(function) => function(self, client, request),
+                Some(function) => {
+                    let errors = error_reply_total();
+                    let flow = function(self, client, request);
+                    let has_failed = error_reply_total() != errors;
+                    // A successful `EXEC` is counted where it runs, and so are the commands that were only queued.
+                    let has_run = is_immediate_in_multi(request.spec)
+                        && (has_failed || request.spec.name != "exec");
+                    if has_run && flow != Flow::Retry {
+                        self.metrics
+                            .record_untimed_call(request.spec.id, has_failed);
+                    }
+                    flow
+                }
                 None => self.queue_in_multi(client, request),
             };
         }
@@ -178,7 +224,10 @@ impl Engine {
         if is_plain || spec.route == Route::Session {
             return self.route_in_local_group(client, request, durability);
         }
-        self.route_by_placement(client, request, durability)
+        match may_be_provisional(spec) {
+            true => self.route_script(client, request, durability),
+            false => self.route_by_placement(client, request, durability),
+        }
     }
 
     /// Executes a request in this node's Raft group.
@@ -211,10 +260,12 @@ impl Engine {
                 // `EXEC` counts as quick, because it only submits the queued commands.
                 let is_quick = self.outbox.is_known_to_be_fast(spec, args)
                     || spec.flags.has(Flags::SKIP_SLOWLOG);
-                let timing = self.metrics.start_timing(is_quick);
+                let (timing, errors) = (self.metrics.start_timing(is_quick), error_reply_total());
                 let flow = session_handler(spec)(self, client, request);
                 if flow != Flow::Retry {
-                    let elapsed_us = self.metrics.record_call(spec.id, timing, None);
+                    let elapsed_us =
+                        self.metrics
+                            .record_call(spec.id, timing, error_reply_total() != errors);
                     self.log_session_command_if_slow(client, request, elapsed_us);
                 }
                 flow
@@ -227,7 +278,6 @@ impl Engine {
         if let Some(transaction) = &mut client.session.transaction {
             transaction.has_queue_error = true;
         }
-        self.metrics.record_error_reply(&error.0);
         client.reply_error(error);
         Flow::Continue
     }
@@ -343,6 +393,17 @@ impl Engine {
         self.scatter_gather
             .scatter(&mut self.outbox.mailbox, to, continuation, requests);
         Flow::Continue
+    }
+
+    /// Applies a change on every core, in the same order relative to other such changes, and replies `OK`.
+    pub(super) fn change_all_cores(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        change: CoreRequest,
+    ) -> Flow {
+        let request = CoreRequest::ChangeAllCores(change.into());
+        self.query_raft_core(client, id, request, Continuation::Done)
     }
 
     pub(super) fn query_raft_core(

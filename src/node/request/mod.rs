@@ -33,6 +33,7 @@ mod save;
 mod script;
 mod sentinel;
 mod session;
+mod statistics;
 mod transaction;
 mod waiting;
 mod write;

@@ -7,7 +7,7 @@
 use crate::base::clock;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, encode_client_command};
-use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
+use crate::command::{Group, KeyMisses, RERUN, Spec, mutation, run_read};
 use crate::data::keyspace::Event;
 use crate::features::pubsub::Scripts;
 use crate::features::tracking::ClientRef;
@@ -78,6 +78,7 @@ impl Engine {
         let (db, protocol) = (client.session.db, client.session.protocol);
         let mut context = local.context(db as usize, now_ms, protocol == Protocol::Resp3);
         context.is_no_touch = client.session.is_no_touch;
+        context.script_mode.skips_long_scripts = true;
         let timing = self
             .metrics
             .start_timing(self.outbox.is_known_to_be_fast(spec, args));
@@ -88,7 +89,11 @@ impl Engine {
             .contains(Event::Missed);
         let absent = notifies_misses.then(|| KeyMisses::collect(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
-        let error = outcome.as_ref().err().cloned();
+        let has_failed = outcome.is_err();
+        if outcome.as_ref().is_err_and(|error| error.0 == RERUN.0) {
+            // In log order, the script can be killed, and the other clients are served meanwhile.
+            return self.rerun_read_in_log_order(client, request);
+        }
         // Encoding a long reply counts towards the command's time.
         let timing = timing.ensure_started_if(outcome.as_ref().is_ok_and(Reply::is_large_bulk));
         client.reply_with_outcome(outcome);
@@ -100,10 +105,14 @@ impl Engine {
             let (out, reader) = (&mut self.outbox, ClientRef::new(self.core, id));
             out.tracking.on_read(reader, spec, args, &mut out.mailbox);
         }
-        let error = error.as_ref().map(|error| &*error.0);
-        let elapsed_us = self.metrics.record_call(spec.id, timing, error);
+        let elapsed_us = self.metrics.record_call(spec.id, timing, has_failed);
         self.log_if_slow(client, spec, args, elapsed_us);
         Flow::Continue
+    }
+
+    #[cold]
+    fn rerun_read_in_log_order(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        self.read_in_log_order(client, request, mutation::NO_SINGLE_SLOT)
     }
 
     /// Queues a read for another core's shard, or for this core's shard while a multi-shard command is unfinished

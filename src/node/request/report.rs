@@ -4,20 +4,20 @@
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::config::Logging;
 use crate::base::error::Unavailable;
-use crate::base::limits::DATABASES;
-use crate::base::metrics::{KeyspaceInfo, PersistenceInfo};
-use crate::client::Clients;
+use crate::client::{Clients, INTERNAL_CLIENT};
 use crate::command::session::{Role, Session};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
 use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultGuarantees, Engine};
-use crate::node::core::scatter_gather::{ClientFilter, CoreReport, CoreRequest, CoreResponse};
+use crate::node::core::scatter_gather::{
+    ClientFilter, Continuation, CoreRequest, CoreResponse, to_each_core,
+};
 use crate::node::core::slot_scan::SlotScan;
+use crate::node::script_watch::KillOutcome;
 use crate::rt;
 use crate::shard::UnblockReason;
 
@@ -79,6 +79,18 @@ impl Engine {
                 self.broadcast_status();
                 CoreResponse::Done(Ok(()))
             }
+            CoreRequest::ChangeAllCores(change) => {
+                let requests = to_each_core(0..self.layout.cores, *change);
+                let continuation = Continuation::AllCoresChanged(origin_core, request_id);
+                let mailbox = &mut self.outbox.mailbox;
+                self.scatter_gather
+                    .scatter(mailbox, (INTERNAL_CLIENT, 0), continuation, requests);
+                return;
+            }
+            CoreRequest::PurgeMemory => {
+                self.purge_memory();
+                CoreResponse::Done(Ok(()))
+            }
             CoreRequest::Barrier => CoreResponse::Done(Ok(())),
             CoreRequest::Pause(pause) => {
                 self.admission.set_pause(pause);
@@ -101,6 +113,7 @@ impl Engine {
             }
             CoreRequest::AbortShutdown => CoreResponse::Count(save::abort_shutdowns(self, clients)),
             CoreRequest::ResetStats => {
+                self.collect_counters(clients);
                 self.metrics.reset();
                 self.publish_split_statistics();
                 self.outbox.routing.usage.reset();
@@ -174,6 +187,7 @@ impl Engine {
             CoreRequest::Acks(..)
             | CoreRequest::Members
             | CoreRequest::AwaitLeader
+            | CoreRequest::KillPeerScripts { .. }
             | CoreRequest::Checkpoint(_)
             | CoreRequest::Sync(_)
             | CoreRequest::ChangeCluster(_)
@@ -223,126 +237,6 @@ impl Engine {
         self.outbox.configure(&self.config);
         Logging::set_global_level(self.config.log_level());
         self.publish_split_statistics();
-    }
-
-    /// Publishes to the node's totals the statistics that `RAFT SPLIT` relies on: this core's use of the commands and
-    /// features that a split would affect, and the size of its data.
-    pub(in crate::node) fn publish_split_statistics(&mut self) {
-        self.outbox.routing.report_split_impact_counts();
-        let (out, shard) = (&self.outbox, self.shard.as_ref());
-        let feed = out.change_buffer.as_ref();
-        let ongoing = [
-            (
-                "blocked-clients",
-                shard.is_some_and(|shard| shard.blocking_key_and_timeout_counts().0 > 0),
-            ),
-            ("client-tracking", out.tracking.has_tracking_clients()),
-            (
-                "keyspace-notifications",
-                out.pubsub.has_notification_subscribers(),
-            ),
-            ("change-feed", feed.is_some_and(|feed| feed.has_consumers())),
-        ];
-        let ongoing = ongoing
-            .into_iter()
-            .filter_map(|(name, is)| is.then_some(name));
-        let usage = &out.routing.usage;
-        usage.set_features_in_use(self.core, ongoing.collect(), !self.admission.redirects());
-        if let Some(shard) = self
-            .shard
-            .as_ref()
-            .filter(|shard| !shard.is_keyspace_lent())
-        {
-            let databases = || shard.keyspace().databases();
-            let keys = databases().map(|db| db.len() as u64).sum();
-            let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
-            self.outbox
-                .routing
-                .usage
-                .set_shard_size(self.core, keys, bytes);
-        }
-    }
-
-    /// Like `build_report`, but without the per-command statistics.
-    fn build_brief_report(&mut self, clients: &mut impl Clients) -> CoreReport {
-        let commands = std::mem::take(&mut self.metrics.commands);
-        let report = self.build_report(clients);
-        self.metrics.commands = commands;
-        report
-    }
-
-    fn build_report(&mut self, clients: &mut impl Clients) -> CoreReport {
-        self.publish_memory_usage();
-        self.publish_split_statistics();
-        let mut report = CoreReport {
-            used_bytes: self.memory.bytes(),
-            metrics: self.metrics.clone(),
-            commands_per_second: self.command_rate.per_second(),
-            ..CoreReport::default()
-        };
-        clients.add_counters(&mut report.metrics.counters);
-        let (source_link, backup) = clients.background_status();
-        report.source_link = source_link;
-        if let Some(raft) = &self.raft {
-            report
-                .metrics
-                .stage_latencies
-                .merge(&raft.timers.stages.borrow());
-            report
-                .metrics
-                .latency_events
-                .merge(&raft.timers.events.borrow());
-        }
-        clients.for_each(&mut |view| {
-            report.client_count += 1;
-            let watched = view.session.watched_keys.iter();
-            report.watching_clients += usize::from(watched.len() > 0);
-            let hashes = watched.map(|one| xxh3_64_with_seed(&one.key, one.db.into()));
-            report.watched_keys.extend(hashes);
-            report.blocked_clients += usize::from(view.is_blocked);
-            report.clients_bytes += (view.input_bytes + view.output_bytes) as u64;
-            report.input_bytes_max = report.input_bytes_max.max(view.input_bytes as u64);
-            report.output_bytes_max = report.output_bytes_max.max(view.output_bytes as u64);
-        });
-        if let Some(shard) = &self.shard {
-            (report.blocking_keys, report.clients_with_timeout) =
-                shard.blocking_key_and_timeout_counts();
-            for database in 0..DATABASES {
-                let keyspace = self.eventual.keyspace_of(database);
-                let db = keyspace.unwrap_or(shard.keyspace()).db(database);
-                report.keyspace.push(KeyspaceInfo {
-                    database,
-                    keys: db.len() as u64,
-                    expires: db.volatile_keys() as u64,
-                    ttl_ms_mean: 0,
-                    volatile_hashes: db.volatile_hashes() as u64,
-                });
-                report.dataset_bytes += self.memory.database_bytes(db);
-                let (hits, misses) = db.hits_and_misses();
-                report.metrics.counters.keyspace_hits += hits;
-                report.metrics.counters.keyspace_misses += misses;
-                report.metrics.counters.fields_expired += db.expired_fields();
-                report.metrics.counters.scripts_evicted += db.evicted_scripts.get();
-            }
-        }
-        report.eventual = self.eventual.stats();
-        report.eventual_sync_info_fields = self.eventual.sync_info_fields();
-        report.subscriptions = self.outbox.pubsub.stats();
-        report.tracking = self.outbox.tracking.stats();
-        if let Some(raft) = &self.raft {
-            let last_command_index = raft.sequencer.last_command_index();
-            report.topology = raft.topology();
-            report.replicas = self.outbox.psync.views(last_command_index, self.now_ms);
-        }
-        report.round_trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
-        report.raft = self.raft.as_ref().map(|raft| {
-            let persistence = PersistenceInfo {
-                backup,
-                ..raft.persistence_info()
-            };
-            Box::new((raft.cluster_view(), persistence))
-        });
-        report
     }
 
     /// On the Raft core: spawns a task for a slow request from core `from`. The task responds through
@@ -406,6 +300,21 @@ impl Engine {
                         Ok(()) => CoreResponse::Done(Ok(())),
                         Err(error) => CoreResponse::Refused(error),
                     });
+                });
+            }
+            CoreRequest::KillPeerScripts { is_function } => {
+                let rpc = raft.cluster.as_ref().map(|cluster| cluster.rpc.clone());
+                rt::spawn(async move {
+                    let killed = OptionFuture::from(
+                        rpc.as_ref().map(|rpc| rpc.kill_peer_scripts(is_function)),
+                    );
+                    let result = killed
+                        .await
+                        .unwrap_or(KillOutcome::NotBusy)
+                        .into_result(is_function);
+                    respond(
+                        result.map_or_else(CoreResponse::Refused, |()| CoreResponse::Done(Ok(()))),
+                    );
                 });
             }
             CoreRequest::PeerSubscriptions(query) => {

@@ -1,20 +1,26 @@
-//! `SCRIPT KILL`, `FUNCTION KILL` and `SCRIPT DEBUG`, which get fixed replies without reaching a shard.
+//! Logs scripts as provisional and sends them again (`command/script_stop.rs`), refuses requests because of long
+//! scripts, and handles `SCRIPT KILL`, `FUNCTION KILL` and `SCRIPT DEBUG`.
 
-use crate::client::reply_now;
-use crate::net::resp::{Error, Reply};
+use crate::base::config::Durability;
+use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
+use crate::catalog::version;
+use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, reply_now};
+use crate::command::session::ReplyMode;
+use crate::command::{Spec, runs_script, script_fingerprint};
+use crate::net::resp::{Args, Error, OwnedArgs, Reply};
+use crate::node::core::busy_core::is_refused_while_busy;
+use crate::node::core::engine::Engine;
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
+use crate::node::script_watch::{KillOutcome, busy_error};
 
 use super::handlers::SessionHandlers;
 
-/// The reply to both `KILL` commands. Scripts cannot be killed, because a script must stop at the same instruction on
-/// every replica.
-const NOT_BUSY: Error = Error::from_static("NOTBUSY No scripts in execution right now.");
-
 pub(super) const HANDLERS: SessionHandlers = &[
-    ("script|kill", |_, client, _| {
-        reply_now(client, Err(NOT_BUSY))
+    ("script|kill", |engine, client, request| {
+        kill(engine, client, request.id, false)
     }),
-    ("function|kill", |_, client, _| {
-        reply_now(client, Err(NOT_BUSY))
+    ("function|kill", |engine, client, request| {
+        kill(engine, client, request.id, true)
     }),
     ("script|debug", |_, client, request| {
         let result = match request.args.is(2, "no") {
@@ -24,3 +30,96 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, result)
     }),
 ];
+
+/// Kills this node's scripts or functions. If it runs none, asks the other members of its group.
+fn kill(engine: &mut Engine, client: &mut Client, id: u64, is_function: bool) -> Flow {
+    match engine.outbox.scripts.watch.kill(is_function) {
+        KillOutcome::NotBusy if engine.status.has_peers() => {
+            let query = CoreRequest::KillPeerScripts { is_function };
+            engine.query_raft_core(client, id, query, Continuation::Done)
+        }
+        outcome => reply_now(client, outcome.into_result(is_function).map(|()| Reply::Ok)),
+    }
+}
+
+impl Engine {
+    /// Routes a script, as a provisional one unless that would slow its client down.
+    pub(super) fn route_script(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        durability: Option<Durability>,
+    ) -> Flow {
+        let Request { id, spec, args } = request;
+        let is_provisional = self.catalog.version() >= version::THIRD
+            && client.session.reply_mode == ReplyMode::On
+            && client.session.transaction.is_none()
+            && !client.script.is_pipelining(self.now_ms)
+            && args.wire_len() <= SCRIPT_PROVISIONAL_BYTES_MAX;
+        let seq = client.next_reply_seq();
+        client.script.is_encoding = is_provisional;
+        let flow = self.route_by_placement(client, request, durability);
+        client.script.is_encoding = false;
+        if is_provisional && flow == Flow::Continue && client.awaits_reply(seq) {
+            let script = ProvisionalScript {
+                client_id: id,
+                spec,
+                args: OwnedArgs::new(args.iter_from(0)),
+                durability,
+                reruns: self.outbox.scripts.reruns.clone(),
+            };
+            client.script.keep(script.into(), Some(seq));
+        }
+        flow
+    }
+
+    /// Sends the provisional scripts again that have stopped at their first write. Returns whether it sent any.
+    #[inline]
+    pub(in crate::node) fn rerun_scripts(&mut self, clients: &mut impl Clients) -> bool {
+        let mut has_sent = false;
+        for id in self.outbox.scripts.reruns.take() {
+            let Some(client) = clients.client(id) else {
+                continue;
+            };
+            let Some(script) = client.script.take_rerun() else {
+                continue;
+            };
+            let (spec, args) = (script.spec, script.args.args());
+            if self.route_by_placement(client, Request { id, spec, args }, script.durability)
+                == Flow::Retry
+            {
+                client.script.keep(script, None);
+                self.outbox.scripts.reruns.borrow_mut().push(id);
+            } else {
+                client.subscriber_counts = None;
+                has_sent = true;
+            }
+        }
+        has_sent
+    }
+
+    /// The error for a request while a script is overdue, or for a script that has just exceeded the work limit.
+    pub(super) fn long_script_error(
+        &self,
+        client: &Client,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Option<Error> {
+        let scripts = &self.outbox.scripts;
+        if is_refused_while_busy(&client.session, spec) {
+            let is_leader_overdue =
+                |after_ms| spec.writes() && scripts.watch.is_leader_overdue(after_ms);
+            let on_leader = scripts.busy_after_ms.is_some_and(is_leader_overdue);
+            if let Some(error) = scripts
+                .watch
+                .busy_error()
+                .or(on_leader.then(|| busy_error(false)))
+            {
+                return Some(error);
+            }
+        }
+        let may_be_refused = runs_script(spec) && scripts.watch.has_refused_scripts();
+        let fingerprint = may_be_refused.then(|| script_fingerprint(&self.catalog, args))?;
+        scripts.watch.refusal(fingerprint)
+    }
+}

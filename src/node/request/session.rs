@@ -1,17 +1,14 @@
 //! Commands that need only the connection's session: `HELLO`, `PING`, `SELECT`, `WITH` and others.
 
-use crate::base::compat::REDIS_VERSION;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::command::session::Role;
+use crate::command::session::{HelloArgs, Role};
 use crate::command::{parse_with_prefix, resolve};
 use crate::features::eventual::DURABILITY_UNSUPPORTED;
 use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::node::core::engine::Engine;
-use crate::node::raft_status::RaftRole;
 
 use super::acl;
-use super::client::{INVALID_NAME, is_valid_name};
 use super::handlers::SessionHandlers;
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -53,53 +50,6 @@ pub(super) const HANDLERS: SessionHandlers = &[
     }),
 ];
 
-struct HelloArgs<'a> {
-    protocol: Protocol,
-    /// User name and password.
-    login: Option<(&'a [u8], &'a [u8])>,
-    name: Option<&'a [u8]>,
-}
-
-impl<'a> HelloArgs<'a> {
-    /// Parses `[version [AUTH user password] [SETNAME name]]`. The protocol defaults to `current`.
-    fn parse(args: Args<'a>, current: Protocol) -> Result<HelloArgs<'a>, Error> {
-        let protocol = match args.try_get(1).map(parse_int) {
-            None => current,
-            Some(Some(2)) => Protocol::Resp2,
-            Some(Some(3)) => Protocol::Resp3,
-            Some(Some(_)) => {
-                return Err(Error::from_static("NOPROTO unsupported protocol version"));
-            }
-            Some(None) => {
-                let text = "ERR Protocol version is not an integer or out of range";
-                return Err(Error::from_static(text));
-            }
-        };
-        let mut parsed = HelloArgs {
-            protocol,
-            login: None,
-            name: None,
-        };
-        let mut index = 2;
-        while index < args.len() {
-            if args.is(index, "auth") && index + 2 < args.len() {
-                parsed.login = Some((args.get(index + 1), args.get(index + 2)));
-                index += 3;
-            } else if args.is(index, "setname") && index + 1 < args.len() {
-                parsed.name = Some(args.get(index + 1)).filter(|name| is_valid_name(name));
-                parsed.name.ok_or(INVALID_NAME)?;
-                index += 2;
-            } else {
-                let option = String::from_utf8_lossy(args.get(index)).into_owned();
-                return Err(Error::new(format!(
-                    "ERR Syntax error in HELLO option '{option}'"
-                )));
-            }
-        }
-        Ok(parsed)
-    }
-}
-
 const HELLO_NOAUTH: Error = Error::from_static(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
      <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
@@ -124,41 +74,8 @@ fn hello(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow
     if engine.is_unauthenticated(client) {
         return reply_now(client, Err(HELLO_NOAUTH));
     }
-    if let Some(name) = parsed.name {
-        client.session.name = name.to_vec();
-    }
-    client.session.protocol = parsed.protocol;
-    reply_now(client, Ok(hello_reply(engine, client)))
-}
-
-fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
-    let protocol = client.session.protocol;
-    let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
-    let text = |text: &'static str| Reply::bulk(text.as_bytes());
-    let session_id = client.session.id as i64;
-    let role = match engine.status.raft.role {
-        _ if engine.catalog.has_active_source() => "replica",
-        RaftRole::Standalone | RaftRole::Leader { .. } => "master",
-        RaftRole::Follower { .. } | RaftRole::Leaderless | RaftRole::Down => "replica",
-    };
-    Reply::Map(vec![
-        text("server"),
-        text("redis"),
-        text("version"),
-        text(REDIS_VERSION),
-        text("proto"),
-        Reply::Int(version),
-        text("id"),
-        Reply::Int(session_id),
-        text("mode"),
-        text(crate::base::metrics::redis_mode(
-            engine.admission.redirects() || engine.catalog.is_partitioned(),
-        )),
-        text("role"),
-        text(role),
-        text("modules"),
-        Reply::Array(Vec::new()),
-    ])
+    let reply = parsed.apply(&mut client.session, engine.identity());
+    reply_now(client, Ok(reply))
 }
 
 /// `WITH [DURABILITY level] [CONSISTENCY level] [ONCE key ms] command ..`

@@ -197,6 +197,7 @@ impl Engine {
         {
             return self.refuse(client, error);
         }
+        let is_pausable = self.is_pausable(spec, args);
         let mut queued = Vec::new();
         encode_client_command(
             client,
@@ -213,6 +214,7 @@ impl Engine {
         }
         transaction.queued_bytes += queued.len();
         transaction.has_writes |= spec.writes();
+        transaction.is_pausable |= is_pausable;
         transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
         transaction.has_session_commands |= is_unlogged;
         transaction.placement = transaction.placement.combine(target);

@@ -52,6 +52,7 @@ peer_calls! {
     RunOnLeaderWithId = 26,
     /// As `ForwardWrites`, with the id of the call that must be logged first.
     ForwardWritesPipelined = 28,
+    KillScripts = 29,
 
     // node/cluster/settle.rs
     /// Asks what became of commands that were sent with an id.
@@ -167,6 +168,7 @@ mod tests {
             (14, PeerCall::PubSubMessagesDropped),
             (15, PeerCall::WaitForScriptMessages),
             (16, PeerCall::IsBusyWithScript),
+            (29, PeerCall::KillScripts),
             (17, PeerCall::AdmitLearner),
             (18, PeerCall::CheckpointTurn),
             (23, PeerCall::IsMember),

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
 use crate::base::metrics::{BackupInfo, Counters};
+use crate::client::Flow;
 use crate::client::{
     CALL_ID_BIT, Client, ClientView, Clients, OutputState, SourceLinkStatus, WaitHandle,
 };
 use crate::data::acl::{User, Users};
+use crate::net::resp::Args;
 use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
 use crate::server::inprocess::CallSlots;
@@ -79,9 +81,12 @@ impl Clients for Frontends {
         self.calls.for_each(visit);
     }
 
-    fn add_counters(&self, counters: &mut Counters) {
-        self.connections.add_counters(counters);
-        self.calls.add_counters(counters);
+    fn take_counters(&mut self) -> Counters {
+        self.connections.take_counters()
+    }
+
+    fn serve_while_busy(&mut self, serve: &mut dyn FnMut(&mut Client, Args<'_>) -> Flow) {
+        self.connections.serve_while_busy(serve);
     }
 
     fn kill(&mut self, id: u64) {

@@ -10,7 +10,6 @@ use crate::base::limits::{
     INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX,
     SESSION_CALLS_DEQUEUED_MAX,
 };
-use crate::base::metrics::Counters;
 use crate::client::{Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
 use crate::net::resp::{Protocol, reply_len};
@@ -461,9 +460,6 @@ impl Clients for CallSlots {
             }
         }
     }
-
-    /// In-process calls have no connections or traffic to count.
-    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, id: u64) {
         if let Some(slot) = self.get(id) {

@@ -10,7 +10,6 @@ use crate::base::limits::{
 use crate::client::Client;
 use crate::command::session::{Link, Session};
 use crate::net::resp::Protocol;
-use crate::node::Engine;
 use crate::rt::socket::Socket;
 use crate::rt::{self, Ring};
 
@@ -116,7 +115,7 @@ impl Connections {
 
     /// Registers the connections that other threads handed off. Returns whether there were any.
     #[cold]
-    pub(super) fn take_handoffs(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
+    pub(super) fn take_handoffs(&mut self, ring: &Ring, now_ms: u64) -> bool {
         let handoffs = self.handoffs.take();
         let any = !handoffs.is_empty();
         for handoff in handoffs {
@@ -124,33 +123,24 @@ impl Connections {
             if self.is_closing {
                 continue;
             }
-            if let Some(id) = self.register(ring, handoff, engine.now_ms()) {
-                self.process_data_after_tls_handshake(ring, id, engine);
+            if let Some(id) = self.register(ring, handoff, now_ms) {
+                self.process_data_after_tls_handshake(ring, id, now_ms);
             }
         }
         any
     }
 
     /// Processes the requests that arrived together with the end of the TLS handshake.
-    fn process_data_after_tls_handshake(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let has_deferred_connections = self.has_deferred_connections;
+    fn process_data_after_tls_handshake(&mut self, ring: &Ring, id: u64, now_ms: u64) {
         if let Some(connection) = self.get(id) {
             let (initial_data, peer_closed) = connection.transport.take_initial_data();
             if !initial_data.is_empty() {
-                connection.receive(
-                    &initial_data,
-                    id,
-                    engine,
-                    &mut scratch,
-                    has_deferred_connections,
-                );
+                connection.buffer(&initial_data, now_ms);
             }
             if peer_closed {
                 connection.on_eof();
             }
         }
-        self.scratch = scratch;
         self.after_receive(ring, id, true);
     }
 

@@ -6,6 +6,7 @@ use crate::base::limits::{
 };
 use crate::client::{Client, Flow};
 use crate::command::session::Role;
+use crate::net::resp::{Args, Decoded, Decoder};
 use crate::node::Engine;
 use crate::psync::Replica;
 use crate::rt::Ring;
@@ -106,17 +107,8 @@ impl Connection {
         scratch: &mut DecodeScratch,
         has_deferred_connections: bool,
     ) {
-        if self.phase != Phase::Open {
-            self.may_be_sending = true;
-            if let Phase::Lingering { idle_until_ms, .. } = &mut self.phase {
-                *idle_until_ms = engine.now_ms() + LINGER_IDLE_MS;
-            }
+        if !self.on_input(engine.now_ms()) {
             return;
-        }
-        self.client.session.last_active_ms = engine.now_ms();
-        self.is_pipelining |= !self.client.is_idle();
-        if !self.is_waiting {
-            self.client.backlog.on_new_request();
         }
         self.is_waiting |= has_deferred_connections;
         if self.input.is_empty() && !self.is_waiting {
@@ -132,6 +124,61 @@ impl Connection {
         }
         if let Some(decoder) = self.requests.partial_request() {
             self.input.reserve_for_partial_request(decoder);
+        }
+    }
+
+    /// Records that bytes have arrived. Returns whether they are wanted.
+    #[inline]
+    fn on_input(&mut self, now_ms: u64) -> bool {
+        if self.phase != Phase::Open {
+            self.may_be_sending = true;
+            if let Phase::Lingering { idle_until_ms, .. } = &mut self.phase {
+                *idle_until_ms = now_ms + LINGER_IDLE_MS;
+            }
+            return false;
+        }
+        self.client.session.last_active_ms = now_ms;
+        self.is_pipelining |= !self.client.is_idle();
+        if !self.is_waiting {
+            self.client.backlog.on_new_request();
+        }
+        true
+    }
+
+    /// Keeps received bytes until the connection is resumed.
+    pub fn buffer(&mut self, bytes: &[u8], now_ms: u64) {
+        if self.on_input(now_ms) {
+            self.is_waiting = true;
+            self.input.push(bytes, true);
+        }
+    }
+
+    /// Passes the buffered requests to `serve` instead of the engine, up to the first that must wait for the engine.
+    pub fn serve_buffered(&mut self, serve: &mut dyn FnMut(&mut Client, Args<'_>) -> Flow) {
+        let (client, before) = (&mut self.client, self.input.len());
+        self.input.consume_with(|bytes| {
+            let (mut decoder, mut used) = (Decoder::default(), 0);
+            while client.out.len() < OUTPUT_PAUSE_BYTES {
+                let rest = &bytes[used..];
+                let (length, buffer) = match decoder.decode(rest) {
+                    Ok(Decoded::Request(length)) => (length, rest),
+                    Ok(Decoded::Inline(length)) => (length, decoder.inline_buffer()),
+                    Ok(Decoded::Incomplete) => return (used, true),
+                    Err(_) => break,
+                };
+                let spans = decoder.spans();
+                if !spans.is_empty() && serve(client, Args::new(buffer, spans)) == Flow::Retry {
+                    break;
+                }
+                used += length;
+            }
+            (used, false)
+        });
+        if self.input.len() != before {
+            self.requests.clear();
+        }
+        if self.peer_closed && self.input.is_empty() {
+            self.close_after_replies();
         }
     }
 

@@ -6,9 +6,10 @@ use crate::base::clock;
 use crate::base::config::{Config, Name};
 use crate::base::limits::BUFFER_IDLE_MS;
 use crate::base::metrics::Counters;
-use crate::client::{Client, ClientView, Clients, OutputState, WaitHandle};
+use crate::client::{Client, ClientView, Clients, Flow, OutputState, WaitHandle};
 use crate::command::session::Role;
 use crate::data::acl::User;
+use crate::net::resp::Args;
 use crate::net::tls::Settings;
 use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
@@ -60,8 +61,12 @@ impl Clients for Connections {
         }
     }
 
-    fn add_counters(&self, counters: &mut Counters) {
-        counters.merge(&self.counters);
+    fn take_counters(&mut self) -> Counters {
+        std::mem::take(&mut self.counters)
+    }
+
+    fn serve_while_busy(&mut self, serve: &mut dyn FnMut(&mut Client, Args<'_>) -> Flow) {
+        self.serve_from_script(serve);
     }
 
     fn kill(&mut self, id: u64) {
@@ -187,7 +192,7 @@ impl Frontend for Connections {
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let mut any = self.rearm_receives(ring);
         if self.handoffs.has_pending() {
-            any |= self.take_handoffs(ring, engine);
+            any |= self.take_handoffs(ring, engine.now_ms());
         }
         any | self.resume_waiting(engine) | self.rearm_receives(ring)
     }

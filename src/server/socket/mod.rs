@@ -23,6 +23,7 @@
 //! The TLS protocol is in `net/tls/`. HTTP clients are served through in-process calls (`server/inprocess/`).
 
 mod accepting;
+mod busy;
 mod closing;
 mod connection;
 mod connections;

@@ -5,7 +5,7 @@ use std::io;
 use crate::node::Engine;
 use crate::rt::{Completion, Ring};
 
-use super::connection::Phase;
+use super::connection::{Connection, Phase};
 use super::connections::Connections;
 
 impl Connections {
@@ -22,7 +22,20 @@ impl Connections {
                 result,
                 buffer,
                 more,
-            } => self.on_receive(ring, token, result, buffer, more, engine),
+            } => {
+                let mut scratch = std::mem::take(&mut self.scratch);
+                let has_deferred_connections = self.has_deferred_connections;
+                self.on_receive(ring, token, (result, buffer, more), |connection, bytes| {
+                    connection.receive(
+                        bytes,
+                        token,
+                        engine,
+                        &mut scratch,
+                        has_deferred_connections,
+                    );
+                });
+                self.scratch = scratch;
+            }
             Completion::Sent { token, result } => self.on_send(ring, token, result),
             Completion::Accepted { token, result } => {
                 self.on_accept(ring, token, result, engine.now_ms())
@@ -30,20 +43,16 @@ impl Connections {
         }
     }
 
-    /// Handles received data, EOF or a receive error.
-    fn on_receive(
+    /// Handles received data, which it passes to `receive`, or EOF or a receive error.
+    pub(super) fn on_receive(
         &mut self,
         ring: &Ring,
         id: u64,
-        result: io::Result<usize>,
-        buffer: Option<u16>,
-        more: bool,
-        engine: &mut Engine,
+        (result, buffer, more): (io::Result<usize>, Option<u16>, bool),
+        mut receive: impl FnMut(&mut Connection, &[u8]),
     ) {
         self.counters.socket_reads += 1;
         self.counters.input_bytes += *result.as_ref().unwrap_or(&0) as u64;
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let has_deferred_connections = self.has_deferred_connections;
         if let Some(connection) = self.get(id) {
             connection.transport.receive_in_flight = more;
             match result {
@@ -52,24 +61,12 @@ impl Connections {
                     let session = connection.transport.session.take();
                     match (buffer, session) {
                         (Some(buffer), None) => ring.with_bytes(buffer, length, |bytes| {
-                            connection.receive(
-                                bytes,
-                                id,
-                                engine,
-                                &mut scratch,
-                                has_deferred_connections,
-                            );
+                            receive(connection, bytes);
                         }),
                         (Some(buffer), Some(mut session)) => {
                             let decrypted = ring.with_bytes_mut(buffer, length, |bytes| {
                                 session.decrypt(bytes, |plaintext| {
-                                    connection.receive(
-                                        plaintext,
-                                        id,
-                                        engine,
-                                        &mut scratch,
-                                        has_deferred_connections,
-                                    );
+                                    receive(connection, plaintext);
                                 })
                             });
                             let peer_closed = session.peer_closed();
@@ -95,7 +92,6 @@ impl Connections {
         if let Some(buffer) = buffer {
             ring.recycle(buffer);
         }
-        self.scratch = scratch;
         self.after_receive(ring, id, more);
     }
 
@@ -148,7 +144,7 @@ impl Connections {
         any
     }
 
-    fn on_send(&mut self, ring: &Ring, id: u64, result: io::Result<usize>) {
+    pub(super) fn on_send(&mut self, ring: &Ring, id: u64, result: io::Result<usize>) {
         self.counters.socket_writes += 1;
         self.counters.output_bytes += *result.as_ref().unwrap_or(&0) as u64;
         let Some(connection) = self.get(id) else {

@@ -93,6 +93,15 @@ impl WaitQueues {
         self.consumer_group_queue_count > 0
     }
 
+    /// The number of keys with a consumer group's reader. O(keys).
+    pub fn group_reader_key_count(&self) -> usize {
+        let is_group = |queue: &WaitQueue| queue.blocking_spec.consumer_group_wakeups.is_some();
+        self.by_key
+            .values()
+            .filter(|queues| queues.iter().any(is_group))
+            .count()
+    }
+
     /// The number of keys with waiters.
     pub fn len(&self) -> usize {
         self.by_key.len()

@@ -79,44 +79,37 @@ pub fn write_restore_mutation(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arg
     mutation::write_slices(out, id, slot, db, &arguments);
 }
 
+#[derive(Default)]
 struct RestoreOptions {
     replace: bool,
     is_absolute_ttl: bool,
+    idle_s: Option<u64>,
+    frequency: Option<u8>,
 }
 
 impl RestoreOptions {
     fn parse(args: Args<'_>) -> Result<RestoreOptions, Error> {
-        let mut options = RestoreOptions {
-            replace: false,
-            is_absolute_ttl: false,
-        };
-        let (mut has_idle_time, mut has_frequency) = (false, false);
+        let mut options = RestoreOptions::default();
         let mut index = 4;
         while index < args.len() {
-            // `IDLETIME` and `FREQ` are validated and then ignored.
             let value = args.try_get(index + 1);
             if args.is(index, "replace") {
                 options.replace = true;
             } else if args.is(index, "absttl") {
                 options.is_absolute_ttl = true;
             } else if let Some(value) =
-                value.filter(|_| args.is(index, "idletime") && !has_frequency)
+                value.filter(|_| args.is(index, "idletime") && options.frequency.is_none())
             {
-                if parse_int(value).ok_or(Error::NOT_INTEGER)? < 0 {
-                    return Err(Error::from_static(
-                        "ERR Invalid IDLETIME value, must be >= 0",
-                    ));
-                }
-                has_idle_time = true;
+                let idle_s = u64::try_from(parse_int(value).ok_or(Error::NOT_INTEGER)?);
+                let error = Error::from_static("ERR Invalid IDLETIME value, must be >= 0");
+                options.idle_s = Some(idle_s.map_err(|_| error)?);
                 index += 1;
-            } else if let Some(value) = value.filter(|_| args.is(index, "freq") && !has_idle_time) {
-                let frequency = parse_int(value).ok_or(Error::NOT_INTEGER)?;
-                if !(0..=255).contains(&frequency) {
-                    return Err(Error::from_static(
-                        "ERR Invalid FREQ value, must be >= 0 and <= 255",
-                    ));
-                }
-                has_frequency = true;
+            } else if let Some(value) =
+                value.filter(|_| args.is(index, "freq") && options.idle_s.is_none())
+            {
+                let frequency = u8::try_from(parse_int(value).ok_or(Error::NOT_INTEGER)?);
+                let error = Error::from_static("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                options.frequency = Some(frequency.map_err(|_| error)?);
                 index += 1;
             } else {
                 return Err(Error::SYNTAX);
@@ -159,6 +152,8 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         context.remove(key);
     } else {
         context.set(key, value, expires_at_ms);
+        let database = context.keyspace.db_mut(context.db);
+        database.restore_access_clock(key, options.idle_s, options.frequency, context.now_ms);
     }
     Ok(Reply::Ok)
 }

@@ -11,7 +11,7 @@ pub struct AccessClock(u32);
 impl AccessClock {
     /// An LRU clock for a key idle for `idle_s` seconds, as for `RESTORE` with `IDLETIME`.
     pub fn from_idle_time(now_ms: u64, idle_s: u64) -> AccessClock {
-        let seconds = (now_ms / 1000).wrapping_sub(idle_s);
+        let seconds = (now_ms / 1000).wrapping_sub(idle_s.min((1 << LRU_SECONDS_BITS) / 2));
         AccessClock(seconds as u32 & ((1 << LRU_SECONDS_BITS) - 1))
     }
 

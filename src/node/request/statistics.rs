@@ -1,0 +1,164 @@
+//! Collects a core's statistics, for `INFO` and related commands.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::base::limits::DATABASES;
+use crate::base::metrics::{KeyspaceInfo, PersistenceInfo};
+use crate::client::Clients;
+use crate::command::session::Role;
+use crate::node::core::engine::Engine;
+use crate::node::core::scatter_gather::CoreReport;
+
+impl Engine {
+    /// Moves the counts that other parts of the core keep into its metrics.
+    pub(in crate::node) fn collect_counters(&mut self, clients: &mut impl Clients) {
+        self.metrics.collect_error_replies();
+        let counters = &mut self.metrics.counters;
+        counters.merge(&clients.take_counters());
+        counters.merge(&self.outbox.psync.take_counters());
+        counters.core_messages_sent += self.outbox.mailbox.mesh.take_sent_count();
+        if let Some(raft) = &self.raft {
+            counters.entries_proposed += raft.sequencer.take_proposed_count();
+        }
+        if let Some(shard) = &mut self.shard {
+            let stats = std::mem::take(&mut shard.compaction().stats);
+            counters.defrag_hits += stats.hits;
+            counters.defrag_misses += stats.misses;
+            counters.defrag_key_hits += stats.key_hits;
+            counters.defrag_key_misses += stats.key_misses;
+            counters.defrag_us += stats.time.as_micros() as u64;
+        }
+    }
+
+    /// Publishes to the node's totals the statistics that `RAFT SPLIT` relies on: this core's use of the commands and
+    /// features that a split would affect, and the size of its data.
+    pub(in crate::node) fn publish_split_statistics(&mut self) {
+        self.outbox.routing.report_split_impact_counts();
+        let (out, shard) = (&self.outbox, self.shard.as_ref());
+        let feed = out.change_buffer.as_ref();
+        let ongoing = [
+            (
+                "blocked-clients",
+                shard.is_some_and(|shard| shard.blocking_key_and_timeout_counts().0 > 0),
+            ),
+            ("client-tracking", out.tracking.has_tracking_clients()),
+            (
+                "keyspace-notifications",
+                out.pubsub.has_notification_subscribers(),
+            ),
+            ("change-feed", feed.is_some_and(|feed| feed.has_consumers())),
+        ];
+        let ongoing = ongoing
+            .into_iter()
+            .filter_map(|(name, is)| is.then_some(name));
+        let usage = &out.routing.usage;
+        usage.set_features_in_use(self.core, ongoing.collect(), !self.admission.redirects());
+        if let Some(shard) = self
+            .shard
+            .as_ref()
+            .filter(|shard| !shard.is_keyspace_lent())
+        {
+            let databases = || shard.keyspace().databases();
+            let keys = databases().map(|db| db.len() as u64).sum();
+            let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
+            self.outbox
+                .routing
+                .usage
+                .set_shard_size(self.core, keys, bytes);
+        }
+    }
+
+    /// Like `build_report`, but without the per-command statistics.
+    pub(super) fn build_brief_report(&mut self, clients: &mut impl Clients) -> CoreReport {
+        let commands = std::mem::take(&mut self.metrics.commands);
+        let report = self.build_report(clients);
+        self.metrics.commands = commands;
+        report
+    }
+
+    pub(super) fn build_report(&mut self, clients: &mut impl Clients) -> CoreReport {
+        self.publish_memory_usage();
+        self.publish_split_statistics();
+        self.collect_counters(clients);
+        let mut report = CoreReport {
+            used_bytes: self.memory.bytes(),
+            metrics: self.metrics.clone(),
+            rates: self.rates.per_second(),
+            defrag_ms: self
+                .deferred
+                .defrag_since_ms
+                .map(|since_ms| self.now_ms.saturating_sub(since_ms)),
+            memory_excess_ms: self
+                .deferred
+                .over_limit_ms
+                .map_or(0, |(since_ms, last_ms)| last_ms - since_ms),
+            ..CoreReport::default()
+        };
+        let (source_link, backup) = clients.background_status();
+        report.source_link = source_link;
+        if let Some(raft) = &self.raft {
+            report
+                .metrics
+                .stage_latencies
+                .merge(&raft.timers.stages.borrow());
+            report
+                .metrics
+                .latency_events
+                .merge(&raft.timers.events.borrow());
+        }
+        clients.for_each(&mut |view| {
+            report.client_count += 1;
+            let watched = view.session.watched_keys.iter();
+            report.watching_clients += usize::from(watched.len() > 0);
+            let hashes = watched.map(|one| xxh3_64_with_seed(&one.key, one.db.into()));
+            report.watched_keys.extend(hashes);
+            report.blocked_clients += usize::from(view.is_blocked);
+            *match view.session.role {
+                Role::Replica => &mut report.replicas_bytes,
+                _ => &mut report.clients_bytes,
+            } += view.memory_bytes as u64;
+            report.input_bytes_max = report.input_bytes_max.max(view.input_bytes as u64);
+            report.output_bytes_max = report.output_bytes_max.max(view.output_bytes as u64);
+        });
+        if let Some(shard) = &self.shard {
+            (report.blocking_keys, report.clients_with_timeout) =
+                shard.blocking_key_and_timeout_counts();
+            report.group_blocking_keys = shard.group_blocking_key_count();
+            for database in 0..DATABASES {
+                let keyspace = self.eventual.keyspace_of(database);
+                let db = keyspace.unwrap_or(shard.keyspace()).db(database);
+                report.keyspace.push(KeyspaceInfo {
+                    database,
+                    keys: db.len() as u64,
+                    expires: db.volatile_keys() as u64,
+                    ttl_ms_sum: db.ttl_ms_sum(self.leader_now_ms()),
+                    volatile_hashes: db.volatile_hashes() as u64,
+                });
+                report.dataset_bytes += self.memory.database_bytes(db);
+                let (hits, misses) = db.hits_and_misses();
+                report.metrics.counters.keyspace_hits += hits;
+                report.metrics.counters.keyspace_misses += misses;
+                report.metrics.counters.fields_expired += db.expired_fields();
+                report.metrics.counters.scripts_evicted += db.evicted_scripts.get();
+            }
+        }
+        report.eventual = self.eventual.stats();
+        report.eventual_sync_info_fields = self.eventual.sync_info_fields();
+        report.subscriptions = self.outbox.pubsub.stats();
+        report.tracking = self.outbox.tracking.stats();
+        if let Some(raft) = &self.raft {
+            let last_command_index = raft.sequencer.last_command_index();
+            report.topology = raft.topology();
+            report.replicas = self.outbox.psync.views(last_command_index, self.now_ms);
+        }
+        report.round_trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
+        report.raft = self.raft.as_ref().map(|raft| {
+            let persistence = PersistenceInfo {
+                backup,
+                ..raft.persistence_info()
+            };
+            Box::new((raft.cluster_view(), persistence))
+        });
+        report
+    }
+}
