@@ -9,7 +9,6 @@
 //!
 //! Names and descriptions are length-prefixed (4 bytes, little-endian).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::data::value::ByteReader;
@@ -71,9 +70,6 @@ impl<'c> Library<'c> {
     }
 }
 
-/// Maps each function name to its library's name.
-pub(super) type LibraryByFunction = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
-
 impl Catalog {
     /// The library with this name. Takes time linear in its number of functions.
     pub fn library(&self, name: &[u8]) -> Option<Library<'_>> {
@@ -82,25 +78,30 @@ impl Catalog {
 
     /// The name of the library that has this function. O(log n).
     pub fn library_name_for_function(&self, function: &[u8]) -> Option<&[u8]> {
-        self.function_libraries
+        self.code
+            .function_libraries
             .get(function)
             .map(|library| &**library)
     }
 
     /// The function that `FCALL name` calls: its registered name and its library's name. From cluster version 2 on,
-    /// case is ignored, as in Redis, but an exact match wins. O(log n) for an exact match, else O(n).
+    /// case is ignored, as in Redis, but an exact match wins. O(log n).
     pub fn function(&self, name: &[u8]) -> Option<(&[u8], &[u8])> {
-        let found = self.function_libraries.get_key_value(name);
+        let found = self.code.function_libraries.get_key_value(name);
         let found = found.map(|(name, library)| (&**name, &**library));
         found.or_else(|| self.functions_ignoring_case(name).next())
     }
 
-    /// The functions that match `name` case-insensitively, with their libraries. Empty before cluster version 2. O(n).
+    /// The functions that match `name` case-insensitively, with their libraries. Empty before cluster version 2.
     pub fn functions_ignoring_case(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
         let ignores_case = self.version >= version::SECOND;
-        let all = self.function_libraries.iter().filter(move |_| ignores_case);
-        let all = all.map(|(name, library)| (&**name, &**library));
-        all.filter(move |(known, _)| known.eq_ignore_ascii_case(name))
+        let first: (Arc<[u8]>, Arc<[u8]>) = (name.to_ascii_lowercase().into(), Arc::default());
+        let from_first = self.code.lower_case_names.range(first..);
+        from_first
+            .take_while(move |(lower_case, _)| {
+                ignores_case && lower_case.eq_ignore_ascii_case(name)
+            })
+            .filter_map(|(_, known)| Some((&**known, self.library_name_for_function(known)?)))
     }
 
     /// Every library with its name, sorted by name.
@@ -111,7 +112,12 @@ impl Catalog {
 
     /// The total number of functions in all libraries.
     pub fn function_count(&self) -> usize {
-        self.function_libraries.len()
+        self.code.function_libraries.size()
+    }
+
+    /// The total size of the libraries' source code.
+    pub fn library_code_bytes(&self) -> usize {
+        self.code.library_code_bytes
     }
 }
 

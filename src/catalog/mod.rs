@@ -40,6 +40,7 @@
 //! The `node` module decides when to propose a catalog change.
 
 mod change;
+mod code_index;
 pub mod directory;
 mod dropped_writes;
 mod handover;
@@ -58,7 +59,9 @@ pub mod version;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use rpds::RedBlackTreeMapSync;
 
 use crate::base::config::{Durability, Eviction};
 use crate::data::acl::Users;
@@ -72,7 +75,7 @@ pub use scripts::Script;
 pub use settings::{ScriptLimits, UndeclaredKeys, version_of_setting};
 pub use source::{Source, SourcePhase, SourcePosition};
 
-use libraries::LibraryByFunction;
+use code_index::CodeIndex;
 use owned_slots::OwnedSlots;
 use settings::Settings;
 
@@ -104,8 +107,9 @@ const VERSION_ROW: &[u8] = b"version";
 
 const SCRIPT_MEMORY_SETTING: &str = "script-max-memory";
 
-/// Values by table and name. They are reference-counted, so a change copies only its own bytes.
-type Rows = BTreeMap<Table, BTreeMap<Arc<[u8]>, Arc<[u8]>>>;
+/// Values by name. A copy shares its nodes with the original, so a change copies only the paths to its own rows.
+type TableRows = RedBlackTreeMapSync<Arc<[u8]>, Arc<[u8]>>;
+type Rows = BTreeMap<Table, TableRows>;
 
 /// The state of the catalog at one position of the log.
 #[derive(Debug, Clone)]
@@ -118,7 +122,7 @@ pub struct Catalog {
     script_limits: ScriptLimits,
     /// See [`Catalog::script_data_bytes_max`].
     script_data_bytes_max: Option<u64>,
-    function_libraries: LibraryByFunction,
+    code: CodeIndex,
     source: Option<Source>,
     /// The hash slots that this Raft group serves. `None` if the cluster is a single Raft group.
     partition: Option<OwnedSlots>,
@@ -141,7 +145,7 @@ impl Default for Catalog {
             settings: Settings::default(),
             script_limits: ScriptLimits::default(),
             script_data_bytes_max: None,
-            function_libraries: LibraryByFunction::new(),
+            code: CodeIndex::default(),
             source: None,
             partition: None,
             generation: 0,
@@ -179,7 +183,7 @@ impl Catalog {
         }
     }
 
-    /// Applies an encoded change from the log. O(bytes of the change + rows of the catalog).
+    /// Applies an encoded change from the log. Its cost does not depend on how many scripts and libraries exist.
     ///
     /// # Errors
     /// This build does not understand the change. The message tells the operator what to do, and the catalog is
@@ -200,6 +204,7 @@ impl Catalog {
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);
         let mut next = Catalog {
             rows: self.rows.clone(),
+            code: self.code.clone(),
             previous_users: self.users.get().or(self.previous_users.as_ref()).cloned(),
             ..Catalog::default()
         };
@@ -207,15 +212,27 @@ impl Catalog {
             next.users = self.users.clone();
         }
         for row in change.rows {
-            let table = next.rows.entry(row.table).or_default();
-            match row.value {
-                Some(value) => table.insert(row.name.into(), value.into()),
-                None => table.remove(&row.name[..]),
-            };
+            next.apply_row(row)?;
         }
         next.parse_rows()?;
         next.version = next.version.max(self.version);
         *self = next;
+        Ok(())
+    }
+
+    fn apply_row(&mut self, row: Row) -> Result<(), String> {
+        let (rows, name) = (self.rows.entry(row.table).or_default(), Arc::from(row.name));
+        if let Some(old) = rows.get(&name) {
+            self.code.remove(row.table, &name, old);
+        }
+        match row.value {
+            Some(value) => {
+                let indexed = self.code.add(row.table, &name, &value);
+                indexed.ok_or_else(|| unknown_row_error(&name))?;
+                rows.insert_mut(name, value.into());
+            }
+            None => _ = rows.remove_mut(&name),
+        }
         Ok(())
     }
 
@@ -321,7 +338,7 @@ impl Catalog {
             };
             let change = CatalogChange {
                 only_if_uninitialized: false,
-                rows: self.all_rows().map(row).collect(),
+                rows: self.rows_of_tables(|_| true).map(row).collect(),
             };
             change.to_bytes()
         })
@@ -334,13 +351,16 @@ impl Catalog {
 
     /// The rows of a table, in the order of their names.
     fn rows_of(&self, table: Table) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
-        static NONE: BTreeMap<Arc<[u8]>, Arc<[u8]>> = BTreeMap::new();
+        static NONE: LazyLock<TableRows> = LazyLock::new(TableRows::default);
         let rows = self.rows.get(&table).unwrap_or(&NONE).iter();
         rows.map(|(name, value)| (&**name, &**value))
     }
 
-    fn all_rows(&self) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
-        let tables = self.rows.keys();
+    fn rows_of_tables(
+        &self,
+        is_wanted: fn(Table) -> bool,
+    ) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
+        let tables = self.rows.keys().filter(move |table| is_wanted(**table));
         tables.flat_map(|&table| {
             let rows = self.rows_of(table);
             rows.map(move |(name, value)| (table, name, value))
@@ -350,7 +370,8 @@ impl Catalog {
     /// Validates the rows and rebuilds the parsed fields from them.
     fn parse_rows(&mut self) -> Result<(), String> {
         let (mut version, mut settings) = (self.version, self.settings);
-        for (table, name, value) in self.all_rows() {
+        let is_small = |table| !matches!(table, Table::Scripts | Table::Libraries | Table::Users);
+        for (table, name, value) in self.rows_of_tables(is_small) {
             let text = || std::str::from_utf8(value).unwrap_or_default();
             let known = match table {
                 Table::Cluster if name == VERSION_ROW => {
@@ -360,30 +381,16 @@ impl Catalog {
                 }
                 Table::Cluster => false,
                 Table::Settings => settings::parse_into(name, text(), &mut settings),
-                Table::Scripts => Script::decode(value).is_some(),
-                Table::Libraries => Library::decode(value).is_some(),
                 Table::Memory => memory::is_known_row(name, value),
-                // Always accepted: ACL rules unknown to this build grant no permissions.
-                Table::Users => true,
+                // `apply_row` has validated the code. ACL rules unknown to this build grant no permissions.
+                Table::Scripts | Table::Libraries | Table::Users => true,
                 Table::Partition => owned_slots::is_known_row(name),
                 Table::Source => source::is_known_row(name),
             };
             if !known {
-                let name = name.escape_ascii();
-                return Err(format!(
-                    "the catalog holds '{name}', which this build does not know: {}",
-                    version::ADVICE
-                ));
+                return Err(unknown_row_error(name));
             }
         }
-        let libraries = self.rows.get(&Table::Libraries).into_iter().flatten();
-        let owned = libraries.flat_map(|(name, value)| {
-            let functions =
-                Library::decode(value).map_or_else(Vec::new, |library| library.functions);
-            let owner = |library: Function<'_>| (library.name.into(), name.clone());
-            functions.into_iter().map(owner)
-        });
-        self.function_libraries = owned.collect();
         self.source = self.read_source().map_err(|()| {
             let what = "the catalog has a REPLICAOF source record that this build cannot read";
             format!("{what}: {}", version::ADVICE)
@@ -405,4 +412,12 @@ impl Catalog {
         }
         Ok(())
     }
+}
+
+fn unknown_row_error(name: &[u8]) -> String {
+    let name = name.escape_ascii();
+    format!(
+        "the catalog holds '{name}', which this build does not know: {}",
+        version::ADVICE
+    )
 }

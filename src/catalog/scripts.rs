@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = 9;
 pub struct Script<'c> {
     /// Added by `SCRIPT LOAD`, so never evicted.
     pub is_from_script_load: bool,
-    sequence_number: u64,
+    pub(super) sequence_number: u64,
     pub body: &'c [u8],
 }
 
@@ -59,7 +59,7 @@ impl Catalog {
     }
 
     /// The catalog change that stores a script, for `SCRIPT LOAD` if `is_from_script_load` and otherwise for `EVAL`.
-    /// `None` if it is already stored or exceeds the size limit. O(n).
+    /// `None` if it is already stored or exceeds the size limit. Linear in the scripts that `EVAL` has cached.
     pub fn change_to_store_script(
         &self,
         sha: &[u8],
@@ -70,23 +70,23 @@ impl Catalog {
         if known.is_some_and(|known| known.is_from_script_load || !is_from_script_load) {
             return None;
         }
-        let rows = self.rows_of(Table::Scripts);
-        let all: Vec<(&[u8], Script<'_>)> = rows
-            .filter_map(|(sha, value)| Some((sha, Script::decode(value)?)))
+        let cached = self.code.cached_scripts.iter();
+        let mut cached: Vec<_> = cached
+            .filter_map(|sha| Some((&**sha, self.script(sha)?)))
             .collect();
-        let numbers = all.iter().map(|(_, script)| script.sequence_number);
+        let last_loaded = self.code.loaded_scripts.last().map(|(number, _)| *number);
+        let numbers = cached
+            .iter()
+            .map(|(_, script)| script.sequence_number)
+            .chain(last_loaded);
         let script = Script {
             is_from_script_load,
             sequence_number: numbers.max().unwrap_or(0) + 1,
             body,
         };
         let mut change = CatalogChange::default();
-        let (mut cached, loaded): (Vec<_>, Vec<_>) = all
-            .into_iter()
-            .partition(|(_, script)| !script.is_from_script_load);
         if is_from_script_load {
-            let bytes: usize = loaded.iter().map(|(_, script)| script.body.len()).sum();
-            if bytes + body.len() > LOADED_SCRIPTS_BYTES_MAX {
+            if self.code.loaded_script_bytes + body.len() > LOADED_SCRIPTS_BYTES_MAX {
                 return None;
             }
         } else {

@@ -171,7 +171,7 @@ impl Catalog {
     }
 
     fn shared_rows(&self) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
-        let rows = self.all_rows();
+        let rows = self.rows_of_tables(|_| true);
         rows.filter(|(table, name, value)| is_shared(*table, name, Some(value)))
     }
 }

@@ -41,6 +41,11 @@ impl BlockingState {
         !matches!(self.phase, BlockingPhase::None)
     }
 
+    /// Whether a blocking command is in flight that has not blocked yet.
+    pub fn is_undecided(&self) -> bool {
+        matches!(self.phase, BlockingPhase::Submitted(_))
+    }
+
     /// Records a submitted blocking request, with its reply's sequence number and its hash.
     pub fn start(&mut self, seq: u32, hash: u64) {
         self.phase = BlockingPhase::Submitted(seq);

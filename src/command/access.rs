@@ -236,6 +236,7 @@ impl Access {
             "bitfield" => READ,
             "delex" if args.len() > 2 => DELETE,
             "delex" => REMOVE,
+            "set" if !set_options(args).any(|index| args.is(index, "get")) => OVERWRITE,
             _ if has("get") => READ_AND_UPDATE,
             _ => OVERWRITE,
         };
@@ -250,6 +251,9 @@ impl Access {
         version: u16,
     ) -> (Access, Access) {
         match Self::for_request(spec, args) {
+            _ if takes_value_for_get_option(spec, args, version) => {
+                (READ_AND_UPDATE, READ_AND_UPDATE)
+            }
             (OVERWRITE, _)
                 if spec.name == "set" && version >= version::SECOND && has_comparison(args) =>
             {
@@ -292,6 +296,25 @@ impl Access {
     pub fn flags(self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.mode).chain(self.effects.iter().copied())
     }
+}
+
+/// The indexes of the options of a `SET`, without their operands.
+fn set_options(args: Args<'_>) -> impl Iterator<Item = usize> {
+    const WITH_OPERAND: [&str; 8] = ["ex", "px", "exat", "pxat", "ifeq", "ifne", "ifdeq", "ifdne"];
+    let next = move |index: &usize| {
+        let has_operand =
+            *index < args.len() && WITH_OPERAND.iter().any(|option| args.is(*index, option));
+        Some(index + 1 + usize::from(has_operand))
+    };
+    std::iter::successors(Some(3), next).take_while(move |index| *index < args.len())
+}
+
+/// Whether this is a `SET` with the word `get` anywhere after its key, before cluster version 3. That counted as the
+/// option, and scripts of that time must replay alike.
+pub(super) fn takes_value_for_get_option(spec: &Spec, args: Args<'_>, version: u16) -> bool {
+    version < version::THIRD
+        && spec.name == "set"
+        && (2..args.len()).any(|index| args.is(index, "get"))
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@
 //! than null. A write is retried through the Raft log; a read is ordered among the log entries, but not logged.
 //! Timeouts, `CLIENT UNBLOCK`, `CLIENT LIST`, disconnects and pipelines need no support from the command family.
 
+use crate::command::floats::FloatSyntax;
 use crate::data::value::ValueRef;
-use crate::net::resp::{Args, Error, parse_double};
+use crate::net::resp::{Args, Error};
 
 use super::context::Context;
 
@@ -67,9 +68,9 @@ pub struct ConsumerGroupWakeups {
 ///
 /// # Errors
 /// Redis' errors if the argument is not a number or fails [`check_timeout_ms`].
-pub fn parse_timeout_s(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
+pub fn parse_timeout_s(argument: &[u8], now_ms: u64, floats: FloatSyntax) -> Result<u64, Error> {
     let text = "ERR timeout is not a float or out of range";
-    let ms = parse_double(argument).ok_or(Error::from_static(text))? * 1000.0;
+    let ms = floats.double(argument).ok_or(Error::from_static(text))? * 1000.0;
     match ms > i64::MAX as f64 {
         true => Err(TIMEOUT_OUT_OF_RANGE),
         false => check_timeout_ms(ms.ceil() as i64, now_ms),

@@ -35,6 +35,7 @@ mod eval;
 mod eventual;
 mod expiry;
 mod families;
+mod floats;
 #[cfg(test)]
 pub(crate) mod golden;
 pub mod group_split;

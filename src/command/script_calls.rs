@@ -9,14 +9,15 @@ use crate::base::slot::{Placement, slot_of};
 use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::Server;
 use crate::data::acl::{Permission, User};
-use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
+use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, parse_int};
 
+use super::access::takes_value_for_get_option;
 use super::context::Context;
 use super::eventual::eventual_db_error;
 use super::families::pubsub::{Fanout, SPUBLISH_ID};
 use super::introspect::command_at_version;
 use super::once::node_dependent_reply_error;
-use super::permission::check_permission;
+use super::permission::{PermissionDenial, check_permission};
 use super::placement::placement;
 use super::replicaof::READ_ONLY;
 use super::resolve::resolve;
@@ -210,7 +211,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             return Err(NOT_ALLOWED_IN_SCRIPT);
         }
         if let Some(user) = self.context.user.clone()
-            && let Err(denied) = check_permission(&user, spec, args)
+            && let Err(denied) = self.check_permission(&user, spec, args)
         {
             self.runner
                 .listener()
@@ -278,6 +279,22 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             self.last_call_work += sizes.work_known_after_run(spec, args, &reply);
         }
         Ok(reply)
+    }
+
+    fn check_permission(
+        &self,
+        user: &User,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Result<(), PermissionDenial> {
+        match takes_value_for_get_option(spec, args, self.context.catalog.version()) {
+            true => check_permission(
+                user,
+                spec,
+                OwnedArgs::new([args.get(0), args.get(1), b"", b"get"]).args(),
+            ),
+            false => check_permission(user, spec, args),
+        }
     }
 
     /// Resolves a script's command among those available at the current cluster version.
@@ -568,7 +585,7 @@ impl Server for ScriptCallHandler<'_, '_> {
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
         let spec = self.resolve_command(args)?;
         let user = self.context.user.as_deref();
-        Ok(user.is_none_or(|user| check_permission(user, spec, args).is_ok()))
+        Ok(user.is_none_or(|user| self.check_permission(user, spec, args).is_ok()))
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 
+use crate::base::config::split_lines;
 use crate::base::limits::{USER_RULES_BYTES_MAX, USERS_MAX};
 use crate::catalog::CatalogChange;
 use crate::data::acl::{
@@ -219,7 +220,7 @@ pub(super) fn parse_acl_file(
     options: &RuleOptions,
 ) -> Result<Vec<User>, String> {
     let (mut users, mut errors): (Vec<User>, Vec<String>) = (Vec::new(), Vec::new());
-    for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+    for (index, line) in split_lines(text).enumerate() {
         let location = format!("{file}:{}", index + 1);
         let words = line.split(u8::is_ascii_whitespace);
         let mut words = words.filter(|word| !word.is_empty());

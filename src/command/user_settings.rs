@@ -24,9 +24,9 @@ pub fn rule_options(config: &Config) -> RuleOptions {
 /// A one-line message that contains no password.
 pub fn load_acl_file(config: &Config) -> Result<Vec<User>, String> {
     let file = config.acl_file().unwrap_or_default();
-    let text = fs::read(file)
+    let text = fs::read(&file)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
-    parse_acl_file(&text, file, &rule_options(config))
+    parse_acl_file(&text, &file, &rule_options(config))
 }
 
 /// The users that the settings define. Anything that the settings leave unspecified keeps its value in the catalog.

@@ -26,6 +26,9 @@ pub struct Mesh<M> {
     senders: Vec<Option<Sender<M>>>,
     inbox: Queue<M>,
     sent_count: u64,
+    /// The messages since a [`Mesh::fence`], with their destinations, while earlier ones are in an overflow queue.
+    /// An entry of `None` is a further fence.
+    fenced: Option<VecDeque<Option<(usize, M)>>>,
 }
 
 struct Sender<M> {
@@ -59,6 +62,7 @@ pub fn create_mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
                 .collect(),
             inbox: queues[core].clone(),
             sent_count: 0,
+            fenced: None,
         })
         .collect()
 }
@@ -79,11 +83,28 @@ impl<M> Mesh<M> {
     /// # Panics
     /// When `to` is this core.
     pub fn send(&mut self, to: usize, message: M) {
+        self.sent_count += 1;
+        match &mut self.fenced {
+            Some(fenced) => fenced.push_back(Some((to, message))),
+            None => self.push(to, message),
+        }
+    }
+
+    /// Keeps later messages from reaching any core before the earlier ones are in their cores' queues. So whatever a
+    /// later message causes its receiver to send arrives after the earlier ones.
+    pub fn fence(&mut self) {
+        let has_overflow = self.has_full_queue();
+        match &mut self.fenced {
+            Some(fenced) => fenced.push_back(None),
+            None => self.fenced = has_overflow.then(VecDeque::new),
+        }
+    }
+
+    fn push(&mut self, to: usize, message: M) {
         let sender = self.senders[to]
             .as_mut()
             .expect("a core does not send to itself");
         sender.needs_flush = true;
-        self.sent_count += 1;
         if !sender.overflow.is_empty() {
             sender.overflow.push_back(message);
         } else if let Err((_, message)) = sender.queue.push((self.core, message)) {
@@ -93,6 +114,20 @@ impl<M> Mesh<M> {
 
     /// Retries the messages that did not fit in their queue, and wakes every core that has new messages.
     pub fn flush(&mut self) {
+        self.flush_senders();
+        if self.fenced.is_some() && !self.has_full_queue() {
+            for entry in self.fenced.take().into_iter().flatten() {
+                match (entry, &mut self.fenced) {
+                    (entry, Some(fenced)) => fenced.push_back(entry),
+                    (Some((to, message)), None) => self.push(to, message),
+                    (None, None) => self.fence(),
+                }
+            }
+            self.flush_senders();
+        }
+    }
+
+    fn flush_senders(&mut self) {
         for sender in self
             .senders
             .iter_mut()
@@ -112,6 +147,10 @@ impl<M> Mesh<M> {
 
     /// Whether some messages still do not fit in their queue, so that [`Mesh::flush`] must be called again.
     pub fn has_overflow(&self) -> bool {
+        self.fenced.is_some() || self.has_full_queue()
+    }
+
+    fn has_full_queue(&self) -> bool {
         self.senders
             .iter()
             .flatten()
@@ -132,5 +171,26 @@ impl<M> Mesh<M> {
     #[inline]
     pub fn has_messages(&self) -> bool {
         !self.inbox.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fenced_message_waits_for_an_earlier_one_to_another_core() {
+        let doorbells = [(); 3].map(|()| Doorbell::new().unwrap());
+        let [mut sender, mut crowded, mut other] = create_mesh(&doorbells).try_into().ok().unwrap();
+        for number in 0..=crowded.capacity() {
+            sender.send(1, number);
+        }
+        sender.fence();
+        sender.send(2, 7);
+        sender.flush();
+        assert!(other.receive().is_none() && sender.has_overflow());
+        assert_eq!(crowded.receive(), Some((0, 0)));
+        sender.flush();
+        assert!(other.receive() == Some((0, 7)) && !sender.has_overflow());
     }
 }

@@ -78,12 +78,14 @@ impl Shard {
             .as_ref()
             .is_some_and(|request| request.is_check_only);
         let mut recorder = RecordingHost::new(host, request.is_some());
+        let waiter = command.caller.and_then(Caller::waiter);
+        recorder.blocked_caller =
+            waiter.and_then(|id| Some(self.waiting.waiters.get_mut(id)?.caller));
         if !is_check_only {
             self.run_command(command, others, &mut recorder);
         }
         let waits = is_check_only || recorder.must_block();
         let (reply, ready_keys) = (recorder.reply, recorder.ready_keys);
-        let waiter = command.caller.and_then(Caller::waiter);
         let (queue_entry, held_reply) = match (waiter, request) {
             (Some(id), _) if waits => self.handle_unserved_retry(id, command, host),
             (Some(id), _) => self.complete_waiter(id, command, reply, host),

@@ -32,6 +32,8 @@ pub(super) struct RecordingHost<'h, H> {
     /// Whether this is a blocking command, for which a null reply means that it must block. Its statistics are then
     /// recorded when the wait ends.
     is_blocking_command: bool,
+    /// For the retry of a blocked command: its client, whom the slow log names.
+    pub blocked_caller: Option<Caller>,
     pub reply: Option<Vec<u8>>,
     pub ready_keys: Vec<ReadyKeys>,
 }
@@ -41,6 +43,7 @@ impl<'h, H: Host> RecordingHost<'h, H> {
         RecordingHost {
             host,
             is_blocking_command,
+            blocked_caller: None,
             reply: None,
             ready_keys: Vec::new(),
         }
@@ -153,6 +156,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         reply: &Reply<'_>,
     ) {
         if !self.must_block() {
+            let caller = self.blocked_caller.as_ref().or(caller);
             self.host.record_command(spec, args, caller, timing, reply);
         }
     }

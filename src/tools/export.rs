@@ -51,12 +51,19 @@ fn define_arguments(command: Command) -> Command {
                   or redis or valkey for the newest. What it cannot hold is left out and named. By default\n\
                   nothing is left out, and each value has the oldest Redis format that holds it";
     let formats = SuggestedValues(vec!["rdb", "jsonl"]);
-    with_server_options(command.args([
-        positional("FILE", file),
-        option("--from", "SERVER", "The server to read").required(true),
-        option("--target", "NAME", target),
-        option("--format", "FORMAT", "rdb by default").value_parser(formats),
-    ]))
+    with_server_options(
+        command.args([
+            positional("FILE", file),
+            option("--from", "SERVER", "The server to read").required(true),
+            option("--target", "NAME", target),
+            option(
+                "--format",
+                "FORMAT",
+                "By default jsonl for a name such as x.jsonl or x.json.gz, else rdb",
+            )
+            .value_parser(formats),
+        ]),
+    )
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -120,7 +127,13 @@ fn parse_format(arguments: &Arguments) -> Result<Format, String> {
             )
         })
     });
-    match (arguments.value("--format"), receiver.transpose()?) {
+    let name = arguments.positional[0].to_ascii_lowercase();
+    let name = name.trim_end_matches(".gz").trim_end_matches(".zst");
+    let is_json = [".jsonl", ".ndjson", ".json"]
+        .iter()
+        .any(|ending| name.ends_with(ending));
+    let format = arguments.value("--format").or(is_json.then_some("jsonl"));
+    match (format, receiver.transpose()?) {
         (None | Some("rdb"), receiver) => Ok(Format::Rdb(receiver)),
         (Some("jsonl"), None) => Ok(Format::Jsonl),
         (Some("jsonl"), Some(_)) => Err("--target applies to RDB files, not to jsonl".into()),

@@ -85,7 +85,7 @@ impl ConfigReader {
     /// Applies the lines of `text`. `origin` names their source in errors, and `depth` is the `include` nesting depth.
     pub fn read_text(&mut self, text: &[u8], origin: &str, depth: usize) {
         let text = text.strip_prefix(BOM).unwrap_or(text);
-        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        for (index, line) in words::split_lines(text).enumerate() {
             let line = line.trim_ascii();
             if self.has_include_cycle {
                 return;

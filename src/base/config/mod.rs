@@ -53,3 +53,4 @@ pub use startup::{RecoveryOptions, Startup};
 pub use table::Name;
 pub use typed::{ActiveDefrag, BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
 pub use value::parse_memory;
+pub use words::split_lines;

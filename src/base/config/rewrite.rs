@@ -38,9 +38,7 @@ impl Config {
         let mut has_section_header = false;
         let mut done = HashSet::new();
         let old = old.strip_prefix(BOM).unwrap_or(old);
-        for line in old.split_inclusive(|byte| *byte == b'\n') {
-            let line = line.strip_suffix(b"\n").unwrap_or(line);
-            let line = line.strip_suffix(b"\r").unwrap_or(line);
+        for line in super::words::split_lines(old) {
             has_section_header |= line == GENERATED_SECTION_HEADER.as_bytes();
             match directive_of_line(line).filter(|name| is_rewritable(*name)) {
                 Some(name) if self.is_omitted_from_rewrite(name) => {}

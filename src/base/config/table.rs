@@ -275,7 +275,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::TlsCaCertDir, "tls-ca-cert-dir", "\"\"", Text, Runtime, "Directory of CA certificates that verify clients."),
     directive(Name::TlsAuthClients, "tls-auth-clients", "yes", Word(&["yes", "no", "optional"]), Runtime, "Whether clients must present a certificate."),
     directive(Name::TlsProtocols, "tls-protocols", "\"\"", Text, Runtime, "TLS versions for clients, TLSv1.2 and TLSv1.3; empty: both."),
-    directive(Name::TlsCiphers, "tls-ciphers", "\"\"", Text, Runtime, "TLSv1.2 ciphers for clients, separated by colons; empty: all."),
+    directive(Name::TlsCiphers, "tls-ciphers", "\"\"", Text, Runtime, "TLSv1.2 ciphers for clients, as an OpenSSL cipher list; empty: all."),
     directive(Name::TlsCiphersuites, "tls-ciphersuites", "\"\"", Text, Runtime, "TLSv1.3 cipher suites for clients, separated by colons; empty: all."),
     directive(Name::TlsSessionCaching, "tls-session-caching", "yes", Flag, Runtime, "Allow TLS session resumption."),
     directive(Name::HttpPort, "http-port", "0", int(0, 65535), Startup, "Port of the HTTP API, metrics and console; 0 disables it."),

@@ -225,9 +225,18 @@ impl Config {
         Some(password).filter(|bytes| !bytes.is_empty())
     }
 
+    /// Resolves the path of a file that the node reads. A relative one is in `dir`, as in Redis, unless the working
+    /// directory has it.
+    pub fn input_path(&self, path: &str) -> String {
+        match path.is_empty() || Path::new(path).exists() {
+            true => path.to_string(),
+            false => self.dir().join(path).to_string_lossy().into_owned(),
+        }
+    }
+
     /// The path of the ACL file.
-    pub fn acl_file(&self) -> Option<&str> {
-        Some(self.text_value(Name::Aclfile)).filter(|path| !path.is_empty())
+    pub fn acl_file(&self) -> Option<String> {
+        Some(self.input_path(self.text_value(Name::Aclfile))).filter(|path| !path.is_empty())
     }
 
     /// The arguments of each `user` directive, quoted and joined into one line.

@@ -119,9 +119,26 @@ fn push_hex(bytes: &[u8], out: &mut String) {
     }
 }
 
+/// The lines of a file, which may end in LF, CRLF or CR.
+pub fn split_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split_inclusive(|byte| *byte == b'\n')
+        .flat_map(|line| {
+            let line = line.strip_suffix(b"\n").unwrap_or(line);
+            line.strip_suffix(b"\r")
+                .unwrap_or(line)
+                .split(|byte| *byte == b'\r')
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_end_in_lf_crlf_or_cr() {
+        let lines: Vec<&[u8]> = split_lines(b"# a\rb\r\rc\r\n\nd\ne\r").collect();
+        assert_eq!(lines.join(&b'|'), b"# a|b||c||d|e");
+    }
 
     #[test]
     fn lines_split_as_in_redis() {

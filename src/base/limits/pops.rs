@@ -57,3 +57,6 @@ pub const HALF_CLOSED_POP_MS_MAX: u64 = 1000;
 
 /// The size of the largest pop whose elements can go back. They must fit into one command and one checkpoint row.
 pub const POP_RETURN_BYTES_MAX: usize = 1024 * 1024 * 1024;
+
+/// How long `CLIENT UNBLOCK` waits to learn whether a blocking command that is in flight blocks.
+pub const UNBLOCK_WAIT_MS_MAX: u64 = 1000;

@@ -36,8 +36,24 @@ impl LongDouble {
         infinite: false,
     };
 
+    /// `None` if the number is out of range.
+    pub fn from_hex(number: crate::net::resp::HexFloat) -> Option<LongDouble> {
+        let (mantissa, exponent) = match number.mantissa {
+            0 => (0, 0),
+            bits => round(bits, number.exponent),
+        };
+        (EXPONENT_MIN..=EXPONENT_MAX)
+            .contains(&exponent)
+            .then_some(LongDouble {
+                negative: number.is_negative,
+                mantissa,
+                exponent,
+                infinite: false,
+            })
+    }
+
     /// Parses `[+-]digits[.digits][e[+-]digits]` or `[+-]inf[inity]`. Returns `None` if the text is malformed or out of
-    /// range. Unlike Redis, it rejects hexadecimal.
+    /// range.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;

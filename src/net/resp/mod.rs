@@ -10,6 +10,7 @@
 mod args;
 mod decode;
 mod encode;
+mod hex_float;
 mod number;
 pub mod owned;
 mod parse;
@@ -22,6 +23,7 @@ pub use encode::{
     Protocol, encode, encode_array_header, encode_bulk, encode_bulk_header, encode_command,
     encode_error, encode_int,
 };
+pub use hex_float::HexFloat;
 pub use number::{format_double, parse_double, parse_int};
 pub use parse::{Token, parse, parse_first_line, reply_len};
 pub use reply::{Error, Reply};

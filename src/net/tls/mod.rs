@@ -18,6 +18,7 @@
 //! TLS between nodes is in `raft/network/channel.rs`, because it needs both sides of the handshake and has few
 //! connections. It uses `files.rs` to read its certificates.
 
+mod cipher_list;
 mod files;
 mod handshake;
 mod handshakes;

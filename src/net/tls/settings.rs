@@ -14,6 +14,7 @@ use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, SupportedProtocolV
 use crate::base::config::Config;
 use crate::base::limits::TLS_SESSIONS_MAX;
 
+use super::cipher_list;
 use super::files::{load_certificates, load_private_key, load_root_store, path_error};
 
 /// The `tls-*` directives, except the port.
@@ -44,10 +45,10 @@ enum ClientAuth {
 impl Settings {
     pub fn from_config(config: &Config) -> Settings {
         let texts = config.client_tls();
-        let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
+        let path = |text: &str| (!text.is_empty()).then(|| config.input_path(text).into());
         Settings {
-            certificate: texts.certificate.into(),
-            key: texts.key.into(),
+            certificate: config.input_path(texts.certificate).into(),
+            key: config.input_path(texts.key).into(),
             key_password: texts.key_password.map(Into::into),
             ca_file: path(texts.ca_file),
             ca_dir: path(texts.ca_dir),
@@ -153,18 +154,13 @@ impl Settings {
     ) -> Result<CryptoProvider, String> {
         let mut provider = default_provider();
         for (version, requested) in [&TLS12, &TLS13].into_iter().zip(&self.ciphers) {
-            let requested: Vec<&str> = requested
-                .split([':', ',', ' '])
-                .filter(|one| !one.is_empty())
-                .collect();
-            // A list such as `DEFAULT:!MEDIUM` needs no filtering: rustls has no weak ciphers.
-            let only_classes = requested.iter().all(|one| is_cipher_class(one));
-            if only_classes || !versions.contains(&version) {
+            if !versions.contains(&version) {
                 continue;
             }
             let has_version = |suite: &SupportedCipherSuite| suite.version() == version;
-            let is_requested =
-                |suite: &SupportedCipherSuite| requested.contains(&openssl_name(suite));
+            let is_requested = |suite: &SupportedCipherSuite| {
+                cipher_list::is_enabled(requested, openssl_name(suite))
+            };
             if !provider
                 .cipher_suites
                 .iter()
@@ -176,7 +172,6 @@ impl Settings {
                     .filter(|one| has_version(one))
                     .map(openssl_name);
                 let supported = supported.collect::<Vec<_>>().join(":");
-                let requested = requested.join(":");
                 return Err(format!(
                     "no supported cipher in '{requested}'; supported: {supported}"
                 ));
@@ -195,11 +190,6 @@ impl std::fmt::Debug for Settings {
         let (certificate, key) = (&self.certificate, &self.key);
         write!(f, "Settings({}, {})", certificate.display(), key.display())
     }
-}
-
-/// Whether an element of an OpenSSL cipher list is a cipher class (`HIGH`) or a modifier (`!MD5`), not a cipher name.
-fn is_cipher_class(word: &str) -> bool {
-    ["ALL", "DEFAULT", "HIGH", "SECURE"].contains(&word) || word.starts_with(['!', '-', '+', '@'])
 }
 
 /// A cipher's OpenSSL name, which Redis uses too.

@@ -116,6 +116,7 @@ pub struct DeferredWork {
     pub defrag_since_ms: Option<u64>,
     /// On the Raft core: the monotonic times at which the usage rose above `maxmemory`, and was last seen there.
     pub over_limit_ms: Option<(u64, u64)>,
+    pub unblocks: Vec<PendingUnblock>,
     pub redelivery: RedeliverySchedule,
     /// A blocked client's command has failed in an outage, so no waiter is retried before the next tick.
     pub are_waiters_backing_off: bool,
@@ -127,6 +128,18 @@ pub struct DeferredWork {
     pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
     /// The serialization speed at which most slices of a snapshot keep to `checkpoint-slice-us`.
     pub snapshot_bytes_per_us: Option<usize>,
+}
+
+/// A `CLIENT UNBLOCK` for a connection of this core.
+#[derive(Clone, Copy)]
+pub struct PendingUnblock {
+    /// The connection's `CLIENT ID`.
+    pub session: u64,
+    pub with_error: bool,
+    /// The core that has received the command, and the id of its request.
+    pub requester: (usize, u64),
+    /// The monotonic time until which it may wait for the connection to block.
+    pub until_ms: u64,
 }
 
 /// Which of the requests that this core submits have already waited for a quorum: see `event_loop::overdue`.

@@ -620,13 +620,17 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
-        if matches!(
+        let moves_keys = matches!(
             message,
-            ShardMessage::SubrequestResults(_) | ShardMessage::Return { .. }
-        ) {
-            // These messages lead to client replies, and pub/sub messages must be sent before those: see
-            // `Outboxes::flush`.
+            ShardMessage::Lend { .. } | ShardMessage::Return { .. }
+        );
+        if moves_keys || matches!(message, ShardMessage::SubrequestResults(_)) {
+            // Pub/sub messages must precede the client replies that these lead to (see `Outboxes::flush`), and a key's
+            // notifications must precede those that the key's next shard sends.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
+            if moves_keys && self.outbox.pubsub.has_notifications() {
+                self.outbox.mailbox.mesh.fence();
+            }
         }
         let core = self.outbox.layout.core_of(shard);
         self.outbox.send(core, Message::Shard(message));

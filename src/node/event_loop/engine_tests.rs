@@ -75,7 +75,7 @@ fn flush_keeps_monitor_lines_for_the_local_core() {
     let (word, spans) = (b"get", [Span { start: 0, end: 3 }]);
     let args = Args::new(word, &spans);
     engine.outbox.monitors.record(1, 0, "client", word, args);
-    engine.outbox.flush();
+    engine.outbox.flush(&mut Default::default());
     let has_lines = [0, 1].map(|core| engine.outbox.monitors.has_lines(core));
     assert_eq!(has_lines, [true, false]);
 }

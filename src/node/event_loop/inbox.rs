@@ -55,6 +55,7 @@ impl Engine {
         did_work |= self.put_back_undelivered_pops();
         did_work |= self.resubmit_woken_waiters(clients);
         did_work |= self.rerun_scripts(clients);
+        self.retry_deferred_unblocks(clients);
         did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
         self.poll_users(clients);

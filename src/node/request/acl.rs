@@ -281,7 +281,7 @@ fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     let text: Vec<u8> = lines
         .flat_map(|line| [line, vec![b'\n']].concat())
         .collect();
-    let saved = replace_file(Path::new(file), &text).map_err(|error| {
+    let saved = replace_file(Path::new(&file), &text).map_err(|error| {
         tracing::warn!("ACL SAVE: {file}: {error}");
         Error::from_static(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more \

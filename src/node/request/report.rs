@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
+use crate::base::clock;
 use crate::base::config::Logging;
 use crate::base::error::Unavailable;
+use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
 use crate::client::{Clients, INTERNAL_CLIENT};
 use crate::command::session::{Role, Session};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
 use crate::net::resp::Error;
-use crate::node::core::engine::{DefaultGuarantees, Engine};
+use crate::node::core::engine::{DefaultGuarantees, Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{
     ClientFilter, Continuation, CoreRequest, CoreResponse, to_each_core,
 };
@@ -21,7 +23,7 @@ use crate::node::script_watch::KillOutcome;
 use crate::rt;
 use crate::shard::UnblockReason;
 
-use super::{save, sentinel, waiting};
+use super::{save, sentinel};
 
 impl Engine {
     /// On the Raft core: whether the node is catching up after its start, or has not applied the cluster's initial
@@ -97,16 +99,13 @@ impl Engine {
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::Unblock(session, with_error) => {
-                match waiting::unblock_client(
-                    self,
+                let unblock = PendingUnblock {
                     session,
                     with_error,
-                    (origin_core, request_id),
-                    clients,
-                ) {
-                    Some(ended) => CoreResponse::Count(ended),
-                    None => return,
-                }
+                    requester: (origin_core, request_id),
+                    until_ms: clock::monotonic_ms() + UNBLOCK_WAIT_MS_MAX,
+                };
+                return self.run_unblock(unblock, clients);
             }
             CoreRequest::FindClient(session) => {
                 CoreResponse::Client(self.outbox.tracking.find_client(session, clients))

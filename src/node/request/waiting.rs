@@ -11,7 +11,7 @@ use crate::client::{Client, Clients, Flow, Request};
 use crate::command::parse_timeout_ms;
 use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
-use crate::node::core::engine::Engine;
+use crate::node::core::engine::{Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
 use crate::shard::{DEMOTED_TO_REPLICA_ERROR, UnblockReason};
 
@@ -102,22 +102,65 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
     engine.query_all_cores(client, id, core_request, Continuation::ClientUnblock)
 }
 
-/// Unblocks a client of this core. Returns the number of clients unblocked, 0 or 1; or `None` if the client is blocked
-/// on a key, in which case the key's shard unblocks it and sends that number to `requester`, the core that received
-/// `CLIENT UNBLOCK`.
-pub(super) fn unblock_client(
-    engine: &mut Engine,
-    session: u64,
-    with_error: bool,
-    requester: (usize, u64),
-    clients: &mut impl Clients,
-) -> Option<usize> {
+impl Engine {
+    /// Defers a `CLIENT UNBLOCK` whose client is about to block: its blocking command is in flight, or the pause that
+    /// held its request back has just ended. Returns whether it did.
+    fn defer_unblock(&mut self, unblock: PendingUnblock, clients: &mut impl Clients) -> bool {
+        let client = find_client(unblock.session, clients).and_then(|id| clients.client(id));
+        let is_undecided = client.is_some_and(|client| {
+            client.is_postponed && !self.is_paused() || client.blocking.is_undecided()
+        });
+        let defers = is_undecided && clock::monotonic_ms() < unblock.until_ms;
+        self.deferred.unblocks.extend(defers.then_some(unblock));
+        defers
+    }
+
+    /// Runs a `CLIENT UNBLOCK` on this core, now or later.
+    pub(super) fn run_unblock(&mut self, unblock: PendingUnblock, clients: &mut impl Clients) {
+        let PendingUnblock {
+            session,
+            with_error,
+            requester,
+            ..
+        } = unblock;
+        if !self.defer_unblock(unblock, clients)
+            && let Some(count) = unblock_client(self, session, with_error, requester, clients)
+        {
+            self.outbox
+                .respond(requester.0, requester.1, CoreResponse::Count(count));
+        }
+    }
+
+    #[inline]
+    pub(in crate::node) fn retry_deferred_unblocks(&mut self, clients: &mut impl Clients) {
+        for unblock in std::mem::take(&mut self.deferred.unblocks) {
+            self.run_unblock(unblock, clients);
+        }
+    }
+}
+
+/// The id in [`Clients`] of the connection with this `CLIENT ID`.
+fn find_client(session: u64, clients: &mut impl Clients) -> Option<u64> {
     let mut found = None;
     clients.for_each(&mut |view| {
         if view.session.id == session {
             found = Some(view.id);
         }
     });
+    found
+}
+
+/// Unblocks a client of this core. Returns the number of clients unblocked, 0 or 1; or `None` if the client is blocked
+/// on a key, in which case the key's shard unblocks it and sends that number to `requester`, the core that received
+/// `CLIENT UNBLOCK`.
+fn unblock_client(
+    engine: &mut Engine,
+    session: u64,
+    with_error: bool,
+    requester: (usize, u64),
+    clients: &mut impl Clients,
+) -> Option<usize> {
+    let found = find_client(session, clients);
     let client = found.and_then(|id| clients.client(id));
     if let Some(wait) = client.and_then(|client| client.blocking.wait()) {
         engine.unblock_waiter(

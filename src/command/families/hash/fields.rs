@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::data::value::{Hash, LiveFields, LongDouble, ValueVariant};
+use crate::data::value::{Hash, LiveFields, ValueVariant};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// Looks up the hash whose key is argument 1 for reading, and returns its unexpired fields. `None` if the key is
@@ -136,7 +136,8 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 }
 
 pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let increment = LongDouble::parse(args.get(3)).ok_or(Error::NOT_FLOAT)?;
+    let floats = context.floats();
+    let increment = floats.long_double(args.get(3)).ok_or(Error::NOT_FLOAT)?;
     if !increment.is_finite() {
         return Err(Error::from_static("ERR value is NaN or Infinity"));
     }
@@ -145,7 +146,8 @@ pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> 
     let fields = context.peek::<Hash>(key)?;
     let fields = fields.map(|hash| hash.live_fields_at(now_ms));
     let before = fields.and_then(|fields| fields.get(field)).unwrap_or(b"0");
-    let after = LongDouble::parse(before)
+    let after = floats
+        .long_double(before)
         .ok_or(Error::from_static("ERR hash value is not a float"))?
         .checked_add(increment)
         .filter(|sum| sum.is_finite())

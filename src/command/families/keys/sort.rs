@@ -11,9 +11,10 @@ use std::ops::Range;
 use crate::base::slot::slot_of;
 use crate::catalog::version;
 use crate::command::context::Context;
+use crate::command::floats::FloatSyntax;
 use crate::command::spec::{KeyScope, Outcome};
 use crate::data::value::{List, Member, ValueRef, ValueVariant};
-use crate::net::resp::{Args, Error, Reply, parse_double, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// An element with the values that it is sorted by.
 struct SortItem<'v> {
@@ -239,7 +240,7 @@ fn sort_elements<'k>(
             None => Some(element.clone()),
         };
         let score = match &alpha_weight {
-            Some(alpha_weight) if !alpha => parse_weight(alpha_weight)?,
+            Some(alpha_weight) if !alpha => parse_weight(alpha_weight, context.floats())?,
             _ => 0.0,
         };
         items.push(SortItem {
@@ -265,10 +266,11 @@ fn sort_elements<'k>(
 }
 
 /// Parses a weight like `strtod`: leading whitespace is skipped, and an empty string is 0.
-fn parse_weight(text: &[u8]) -> Result<f64, Error> {
+fn parse_weight(text: &[u8], floats: FloatSyntax) -> Result<f64, Error> {
     match text.trim_ascii_start() {
         [] if text.is_empty() => Ok(0.0),
-        trimmed => parse_double(trimmed)
+        trimmed => floats
+            .double(trimmed)
             .filter(|score| score.is_finite() || !trimmed.iter().any(u8::is_ascii_digit))
             .ok_or(Error::from_static(
                 "ERR One or more scores can't be converted into double",

@@ -3,6 +3,7 @@
 
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
+use crate::command::floats::FloatSyntax;
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Reply};
@@ -11,7 +12,7 @@ use super::ends::{self, End};
 
 /// How `BLPOP` and `BRPOP` block. Their timeout is the last argument.
 pub(super) const BLOCKING_POP_SPEC: BlockingSpec = BlockingSpec {
-    timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
+    timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0, FloatSyntax::NEWEST).ok(),
     key_count: usize::MAX,
     max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::List(list)) => list.len(),
@@ -25,7 +26,7 @@ pub(super) const BLOCKING_POP_SPEC: BlockingSpec = BlockingSpec {
 
 /// How `BLMPOP` blocks. Its timeout is the first argument.
 pub(super) const BLOCKING_MPOP_SPEC: BlockingSpec = BlockingSpec {
-    timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
+    timeout_ms: |args| parse_timeout_s(args.get(1), 0, FloatSyntax::NEWEST).ok(),
     ..BLOCKING_POP_SPEC
 };
 
@@ -41,7 +42,7 @@ pub(super) const BRPOP: Handler = |context, args| pop(context, args, End::Right)
 /// Pops one element from the first existing list.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
     let last = args.len() - 1;
-    parse_timeout_s(args.get(last), context.now_ms)?;
+    parse_timeout_s(args.get(last), context.now_ms, context.floats())?;
     for key in args.iter_from(1).take(last - 1) {
         if let Some(element) = ends::pop_one(context, key, end)? {
             return Ok(Reply::Array(vec![
@@ -56,16 +57,16 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k
 pub(super) fn blmove<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let from = End::parse(args.get(3))?;
     let to = End::parse(args.get(4))?;
-    parse_timeout_s(args.get(5), context.now_ms)?;
+    parse_timeout_s(args.get(5), context.now_ms, context.floats())?;
     ends::move_element(context, args, from, to)
 }
 
 pub(super) fn brpoplpush<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    parse_timeout_s(args.get(3), context.now_ms)?;
+    parse_timeout_s(args.get(3), context.now_ms, context.floats())?;
     ends::move_element(context, args, End::Right, End::Left)
 }
 
 pub(super) fn blmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    parse_timeout_s(args.get(1), context.now_ms)?;
+    parse_timeout_s(args.get(1), context.now_ms, context.floats())?;
     ends::lmpop(context, args.skip(1))
 }

@@ -84,9 +84,10 @@ fn add_library(
             return Err(Error::new(text));
         }
     }
-    let others = catalog.libraries().filter(|(other, _)| *other != name);
-    let bytes: usize = others.map(|(_, library)| library.code.len()).sum();
-    if bytes + code.len() > LIBRARIES_BYTES_MAX {
+    let replaced_bytes = catalog
+        .library(name)
+        .map_or(0, |library| library.code.len());
+    if catalog.library_code_bytes() - replaced_bytes + code.len() > LIBRARIES_BYTES_MAX {
         return Err(Error::from_static(
             "ERR function library limit reached: remove one with FUNCTION DELETE",
         ));

@@ -2,6 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::expiry::{TimeUnit, parse_expiry_ms};
+use crate::command::floats::FloatSyntax;
 use crate::command::spec::Outcome;
 use crate::data::value::{LongDouble, StringRef, Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -29,7 +30,7 @@ struct IncrexOptions<'a> {
 }
 
 impl<'a> IncrexOptions<'a> {
-    fn parse(args: Args<'a>) -> Result<IncrexOptions<'a>, Error> {
+    fn parse(args: Args<'a>, floats: FloatSyntax) -> Result<IncrexOptions<'a>, Error> {
         let mut options = IncrexOptions::default();
         let mut words = args.iter_from(2);
         while let Some(word) = words.next() {
@@ -41,7 +42,7 @@ impl<'a> IncrexOptions<'a> {
                     options.increment = Some(Increment::Integer(amount));
                 }
                 b"byfloat" if options.increment.is_none() => {
-                    let amount = parse_float(value()?, "Increment")?;
+                    let amount = parse_float(floats, value()?, "Increment")?;
                     if !amount.is_finite() {
                         return Err(Error::from_static(
                             "ERR BYFLOAT increment cannot be Infinity",
@@ -71,7 +72,7 @@ impl<'a> IncrexOptions<'a> {
     fn parse_bounds<N>(
         &self,
         defaults: (N, N),
-        parse: fn(&[u8], &str) -> Result<N, Error>,
+        parse: impl Fn(&[u8], &str) -> Result<N, Error>,
     ) -> Result<(N, N), Error> {
         let lower = self
             .lower_bound
@@ -102,15 +103,16 @@ fn parse_integer(text: &[u8], option_name: &str) -> Result<i64, Error> {
     })
 }
 
-fn parse_float(text: &[u8], option_name: &str) -> Result<LongDouble, Error> {
-    LongDouble::parse(text)
+fn parse_float(floats: FloatSyntax, text: &[u8], option_name: &str) -> Result<LongDouble, Error> {
+    floats
+        .long_double(text)
         .ok_or_else(|| Error::new(format!("ERR {option_name} is not a valid float")))
 }
 
 /// The increment of an `INCREX` request, if it is an integer and has no bounds or `SATURATE`. Only such increments
 /// commute, which eventually consistent databases require.
 pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i64>, Error> {
-    let options = IncrexOptions::parse(args)?;
+    let options = IncrexOptions::parse(args, FloatSyntax::NEWEST)?;
     let is_bounded =
         options.lower_bound.is_some() || options.upper_bound.is_some() || options.saturate;
     Ok(match options.increment {
@@ -126,7 +128,7 @@ pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i
 /// Returns the new value and the increment that was applied. If the result would be out of bounds without `SATURATE`,
 /// the applied increment is 0 and nothing changes, not even the expiry.
 pub(super) fn increx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let options = IncrexOptions::parse(args)?;
+    let options = IncrexOptions::parse(args, context.floats())?;
     let reply = match options.increment.unwrap_or(Increment::Integer(1)) {
         Increment::Integer(amount) => add_integer(context, args.get(1), amount, &options)?,
         Increment::Float(amount) => add_float(context, args.get(1), amount, &options)?,
@@ -164,15 +166,20 @@ fn add_float(
     amount: LongDouble,
     options: &IncrexOptions<'_>,
 ) -> Result<[Reply<'static>; 2], Error> {
+    let floats = context.floats();
     const INFINITE_INCREMENT: Error = Error::from_static("ERR applied increment would be Infinity");
-    let (lower, upper) =
-        options.parse_bounds((LongDouble::MAX.negated(), LongDouble::MAX), parse_float)?;
+    let (lower, upper) = options.parse_bounds(
+        (LongDouble::MAX.negated(), LongDouble::MAX),
+        |text, name| parse_float(floats, text, name),
+    )?;
     if upper.is_less_than(lower) {
         return Err(LBOUND_ABOVE_UBOUND);
     }
     let expires_at_ms = options.expires_at_ms(context.now_ms)?;
     let before = match context.peek_string(key)? {
-        Some(text) => LongDouble::parse(&text.as_bytes()).ok_or(Error::NOT_FLOAT)?,
+        Some(text) => floats
+            .long_double(&text.as_bytes())
+            .ok_or(Error::NOT_FLOAT)?,
         None => LongDouble::ZERO,
     };
     if !before.is_finite() {

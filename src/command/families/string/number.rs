@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::data::value::{LongDouble, Text, Value};
+use crate::data::value::{Text, Value};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 pub(super) fn incr<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -41,13 +41,14 @@ fn increment<'k>(context: &'k mut Context<'_>, key: &[u8], by: i64) -> Outcome<'
 }
 
 pub(super) fn incrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let floats = context.floats();
     let key = args.get(1);
     let before = match context.peek_string(key)? {
         Some(text) => text.as_bytes(),
         None => b"0".into(),
     };
-    let before = LongDouble::parse(&before).ok_or(Error::NOT_FLOAT)?;
-    let by = LongDouble::parse(args.get(2)).ok_or(Error::NOT_FLOAT)?;
+    let before = floats.long_double(&before).ok_or(Error::NOT_FLOAT)?;
+    let by = floats.long_double(args.get(2)).ok_or(Error::NOT_FLOAT)?;
     let after = before
         .checked_add(by)
         .filter(|sum| sum.is_finite())

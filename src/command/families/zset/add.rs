@@ -1,7 +1,6 @@
 //! Adding and removing members: ZADD, ZINCRBY, ZREM.
 
 use crate::command::context::Context;
-use crate::command::families::argument::parse_float;
 use crate::command::spec::Outcome;
 use crate::data::value::{EncodingLimits, SortedSet, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
@@ -117,11 +116,12 @@ impl Options {
 }
 
 pub(super) fn zadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let floats = context.floats();
     let (options, arg_index) = Options::parse(args);
     let pair_arg_count = args.len() - arg_index;
     options.validate(pair_arg_count)?;
     if pair_arg_count == 2 {
-        let score = parse_float(args.get(arg_index))?;
+        let score = floats.score(args.get(arg_index))?;
         return add_member(
             context,
             args.get(1),
@@ -132,17 +132,18 @@ pub(super) fn zadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     }
     let pairs = (arg_index..args.len())
         .step_by(2)
-        .map(|arg_index| Ok((parse_float(args.get(arg_index))?, args.get(arg_index + 1))))
+        .map(|arg_index| Ok((floats.score(args.get(arg_index))?, args.get(arg_index + 1))))
         .collect::<Result<Vec<_>, Error>>()?;
     add_members(context, args.get(1), options, &pairs)
 }
 
 pub(super) fn zincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let floats = context.floats();
     let options = Options {
         incr: true,
         ..Options::default()
     };
-    let increment = parse_float(args.get(2))?;
+    let increment = floats.score(args.get(2))?;
     add_member(context, args.get(1), options, increment, args.get(3))
 }
 

@@ -9,7 +9,7 @@ use crate::command::context::Context;
 use crate::command::families::argument::{parse_at_least, parse_integer};
 use crate::command::spec::Outcome;
 use crate::data::value::{Set, SortedSet, ValueRef, ValueVariant};
-use crate::net::resp::{Args, Error, Reply, parse_double};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::pairs::MembersReplyBuilder;
 
@@ -171,7 +171,10 @@ impl<'c> SetOperationRequest<'c> {
                     .zip(args.iter_from(arg_index + 1))
                 {
                     let message = "ERR weight value is not a float";
-                    source.1 = parse_double(weight).ok_or(Error::from_static(message))?;
+                    source.1 = context
+                        .floats()
+                        .double(weight)
+                        .ok_or(Error::from_static(message))?;
                 }
                 arg_index += count;
             } else if combines && remaining >= 1 && args.is(arg_index, "aggregate") {

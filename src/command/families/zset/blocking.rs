@@ -3,6 +3,7 @@
 
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
+use crate::command::floats::FloatSyntax;
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Reply};
@@ -11,7 +12,7 @@ use super::pop::{self, PopEnd};
 
 /// How `BZPOPMIN` and `BZPOPMAX` block. Their timeout is the last argument.
 pub(super) const BZPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
-    timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0).ok(),
+    timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0, FloatSyntax::NEWEST).ok(),
     key_count: usize::MAX,
     max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::SortedSet(set)) => set.len(),
@@ -25,7 +26,7 @@ pub(super) const BZPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
 
 /// How `BZMPOP` blocks. Its timeout is the first argument.
 pub(super) const BZMPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
-    timeout_ms: |args| parse_timeout_s(args.get(1), 0).ok(),
+    timeout_ms: |args| parse_timeout_s(args.get(1), 0, FloatSyntax::NEWEST).ok(),
     ..BZPOP_BLOCKING_SPEC
 };
 
@@ -41,7 +42,7 @@ fn pop_from_first_nonempty<'k>(
     end: PopEnd,
 ) -> Outcome<'k> {
     let last = args.len() - 1;
-    parse_timeout_s(args.get(last), context.now_ms)?;
+    parse_timeout_s(args.get(last), context.now_ms, context.floats())?;
     for key in args.iter_from(1).take(last - 1) {
         let taken = pop::pop_members(context, key, end, 1)?;
         if let Some((member, score)) = taken.into_iter().flatten().next() {
@@ -56,6 +57,6 @@ fn pop_from_first_nonempty<'k>(
 }
 
 pub(super) fn bzmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    parse_timeout_s(args.get(1), context.now_ms)?;
+    parse_timeout_s(args.get(1), context.now_ms, context.floats())?;
     pop::zmpop(context, args.skip(1))
 }

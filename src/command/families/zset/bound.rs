@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use crate::base::legacy::zset::{LegacyTreeLeaves, MEMBERS_MAX};
 use crate::command::families::argument::resolve_range;
+use crate::command::floats::FloatSyntax;
 use crate::data::value::SortedSet;
-use crate::net::resp::{Error, parse_double};
+use crate::net::resp::Error;
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,8 +44,8 @@ pub(super) enum LexBound<'a> {
 impl<'a> Bounds<'a> {
     /// # Errors
     /// `ERR min or max is not a float`
-    pub(super) fn parse_scores(min: &[u8], max: &[u8]) -> Result<Self, Error> {
-        let bounds = ScoreBound::parse(min).zip(ScoreBound::parse(max));
+    pub(super) fn parse_scores(min: &[u8], max: &[u8], floats: FloatSyntax) -> Result<Self, Error> {
+        let bounds = ScoreBound::parse(min, floats).zip(ScoreBound::parse(max, floats));
         let (min, max) = bounds.ok_or(Error::from_static("ERR min or max is not a float"))?;
         Ok(Bounds::Score(min, max))
     }
@@ -94,7 +95,7 @@ impl<'a> Bounds<'a> {
 }
 
 impl ScoreBound {
-    fn parse(argument: &[u8]) -> Option<ScoreBound> {
+    fn parse(argument: &[u8], floats: FloatSyntax) -> Option<ScoreBound> {
         let (number, exclusive) = match argument {
             [b'(', number @ ..] => (number, true),
             number => (number, false),
@@ -103,7 +104,7 @@ impl ScoreBound {
         let score = if number.is_empty() {
             0.0
         } else {
-            parse_double(number)?
+            floats.double(number)?
         };
         Some(ScoreBound { score, exclusive })
     }

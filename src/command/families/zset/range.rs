@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
+use crate::command::floats::FloatSyntax;
 use crate::command::spec::{Handler, Outcome};
 use crate::data::value::{SortedSet, ValueVariant};
 use crate::net::resp::{Args, Error, Reply};
@@ -32,7 +33,7 @@ struct ImpliedOptions {
 
 impl<'a> RangeQuery<'a> {
     /// Parses `key min max [option ..]`, starting at argument 0.
-    fn parse(args: Args<'a>, implied: ImpliedOptions) -> Result<Self, Error> {
+    fn parse(args: Args<'a>, implied: ImpliedOptions, floats: FloatSyntax) -> Result<Self, Error> {
         let (mut kind, mut reverse) = (implied.kind, implied.reverse);
         let (mut limit, mut with_scores) = (None, false);
         let mut arg_index = 3;
@@ -79,7 +80,7 @@ impl<'a> RangeQuery<'a> {
             key: args.get(0),
             bounds: match kind {
                 RangeKind::Rank => Bounds::Rank(parse_integer(min)?, parse_integer(max)?),
-                RangeKind::Score => Bounds::parse_scores(min, max)?,
+                RangeKind::Score => Bounds::parse_scores(min, max, floats)?,
                 RangeKind::Lex => Bounds::parse_lex(min, max)?,
             },
             reverse,
@@ -146,7 +147,7 @@ fn read_range<'k>(
     args: Args<'_>,
     implied: ImpliedOptions,
 ) -> Outcome<'k> {
-    let query = RangeQuery::parse(args.skip(1), implied)?;
+    let query = RangeQuery::parse(args.skip(1), implied, context.floats())?;
     let resp3 = context.resp3;
     let Some(set) = context.read::<SortedSet>(query.key)? else {
         return Ok(Reply::Array(Vec::new()));
@@ -169,7 +170,7 @@ pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         stores_result: true,
         ..ImpliedOptions::default()
     };
-    let query = RangeQuery::parse(args.skip(2), implied)?;
+    let query = RangeQuery::parse(args.skip(2), implied, context.floats())?;
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
     if let Some(set) = context.read::<SortedSet>(query.key)? {
@@ -184,10 +185,11 @@ pub(super) fn zrangestore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
 }
 
 pub(super) fn zcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let floats = context.floats();
     count_in_range(
         context,
         args.get(1),
-        Bounds::parse_scores(args.get(2), args.get(3))?,
+        Bounds::parse_scores(args.get(2), args.get(3), floats)?,
     )
 }
 
@@ -211,10 +213,11 @@ pub(super) fn zremrangebyrank<'k>(context: &'k mut Context<'_>, args: Args<'_>) 
 }
 
 pub(super) fn zremrangebyscore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let floats = context.floats();
     remove_range(
         context,
         args.get(1),
-        Bounds::parse_scores(args.get(2), args.get(3))?,
+        Bounds::parse_scores(args.get(2), args.get(3), floats)?,
     )
 }
 

@@ -181,7 +181,7 @@ impl<R: Record> IdMap<R> {
             if page.min_updated_ms <= until_ms {
                 next.push(Reverse((
                     page.min_updated_ms,
-                    StreamId::MIN,
+                    page.records[0].id(),
                     page_index,
                     None,
                 )));
