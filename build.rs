@@ -53,10 +53,11 @@ fn git_commit() -> Option<String> {
 /// `src/rt/memory.rs` relies on them. `libmimalloc-sys` has no option for that, so only its sources are used. Only the
 /// server binary links the result (`src/bin/quorate/mimalloc.rs`); a crate that depends on the library does not get it.
 fn build_mimalloc() {
+    println!("cargo:rerun-if-changed=src/bin/quorate/mimalloc.c");
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
     cc::Build::new()
         .include(&include)
-        .file(format!("{include}/../src/static.c"))
+        .file("src/bin/quorate/mimalloc.c")
         .define("MI_MAX_ALIGN_SIZE", "8")
         .define("MI_DEBUG", "0")
         .define("MI_BUILD_RELEASE", None)

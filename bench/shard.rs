@@ -50,7 +50,7 @@ impl Host for BenchHost {
         timing: Timing,
         _reply: &Reply<'_>,
     ) {
-        self.metrics.record_call(spec.id, timing, None);
+        self.metrics.record_call(spec.id, timing, false);
     }
 
     fn on_blocked(

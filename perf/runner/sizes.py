@@ -1,9 +1,9 @@
 """Resident memory by type and size, as a ratio to the better of Redis 8 and Valkey 9.
 
-A cell loads a fresh server with 100,000 keys of 16 bytes, or as many as hold 100 MB of payload. It counts the growth
-of anonymous resident memory over the idle server. A collection has ten elements, or many of 20 bytes; an element is
-added by the same command as the others of its key, except in a stream. The target is a mean ratio of at most 1 for
-each type, and no cell above 1.1.
+A cell loads a fresh server with 100,000 keys of 16 bytes, or as many as hold 100 MB of payload or 500,000 stream
+entries. It counts the growth of anonymous resident memory over the idle server. A collection has ten elements, or many
+of 20 bytes; an element is added by the same command as the others of its key, except in a stream. The target is a mean
+ratio of at most 1 for each type, and no cell above 1.1.
 """
 
 import socket
@@ -18,6 +18,7 @@ from . import harness
 
 KEYS_MAX = 100_000
 PAYLOAD_BYTES = 100_000_000
+STREAM_ENTRIES_MAX = 500_000
 SIZES = [100, 300, 1000, 1024, 3000, 10_000, 30_000, 65_536]
 SHORT_ELEMENT_BYTES = 20
 KEY = b"key:" + b"#" * 12
@@ -59,7 +60,8 @@ class Cell:
 
     @property
     def keys(self) -> int:
-        return min(KEYS_MAX, PAYLOAD_BYTES // (self.elements * self.element_bytes))
+        keys_max = STREAM_ENTRIES_MAX // self.elements if self.kind == "stream" else KEYS_MAX
+        return min(keys_max, PAYLOAD_BYTES // (self.elements * self.element_bytes))
 
 
 def cells(kind: str, sizes: list[int]) -> list[Cell]:

@@ -15,5 +15,6 @@ pub mod legacy;
 pub mod limits;
 pub(crate) mod merge;
 pub mod metrics;
+pub(crate) mod shrink;
 pub mod slot;
 pub(crate) mod sync;

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use futures::channel::oneshot;
 
 use quorate::base::config::{Config, Name};
-use quorate::base::metrics::Counters;
 use quorate::client::Flow;
 use quorate::client::{Client, ClientView, Clients, WaitHandle};
 use quorate::net::resp::{Args, Decoded, Decoder};
@@ -98,12 +97,12 @@ impl Clients for SimConnections {
                 descriptor: 0,
                 input_bytes: 0,
                 output_bytes: 0,
+                memory_bytes: 0,
+                is_sending: false,
                 is_blocked: connection.client.is_blocked(),
             });
         }
     }
-
-    fn add_counters(&self, _counters: &mut Counters) {}
 
     fn kill(&mut self, id: u64) {
         self.close(id);

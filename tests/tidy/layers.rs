@@ -14,7 +14,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
         "node", "server", "api", "tools", "bin lib",
     ]),
     ("base::", &[
-        "address build_info clock compat disk error escape glob key_version layout limits slot sync",
+        "address build_info clock compat disk error escape glob key_version layout limits shrink slot sync",
         "config legacy merge metrics",
     ]),
     ("net::", &["http_client resp", "tls", "discovery resp_client"]),
@@ -22,7 +22,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ("storage::", &["lsm", "log", "checkpoint", "backup_store"]),
     ("features::", &["changes", "eventual pubsub tracking", "replicaof"]),
     ("node::", &[
-        "raft_status", "order", "cluster", "groups", "peer_dispatch", "raft_core", "core", "request", "event_loop",
+        "raft_status script_watch", "order", "cluster", "groups", "peer_dispatch", "raft_core", "core", "request", "event_loop",
     ]),
     ("server::", &["socket", "inprocess", "assembly"]),
     ("api::", &["embed", "http"]),

@@ -1,8 +1,6 @@
 //! The server's allocator: mimalloc, as `build.rs` compiles it. Part of the binary, not of the library.
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::c_void;
-use std::ptr::null_mut;
 
 use quorate::rt::AllocatorHooks;
 
@@ -25,22 +23,15 @@ unsafe extern "C" {
     /// Releases the calling thread's cached memory; with `force`, returns it to the OS.
     safe fn mi_collect(force: bool);
 
-    /// Whether the page of `block` belongs to the calling thread and is less than `percent` used. A null `heap` matches
-    /// any heap.
-    fn mi_unsafe_heap_page_is_under_utilized(
-        heap: *mut c_void,
-        block: *const u8,
-        percent: usize,
-    ) -> bool;
+    /// See `mimalloc.c`.
+    fn quorate_is_in_sparse_page(block: *const u8, percent: usize) -> bool;
 }
 
 pub const HOOKS: AllocatorHooks = AllocatorHooks {
     collect: |is_forced| mi_collect(is_forced),
     // SAFETY: the call only reads mimalloc's page metadata. A concurrent free merely makes the result slightly
     // inaccurate.
-    is_sparse: |block| unsafe {
-        mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE_PAGE_UTILIZATION_PERCENT)
-    },
+    is_sparse: |block| unsafe { quorate_is_in_sparse_page(block, SPARSE_PAGE_UTILIZATION_PERCENT) },
 };
 
 pub struct MiMalloc;

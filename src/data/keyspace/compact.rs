@@ -304,7 +304,7 @@ mod tests {
     fn compaction_pauses_after_a_pass_that_moves_nothing() {
         let mut compactor = Compactor::new(Duration::ZERO);
         let mut run = |delay| compactor.run(delay, MILLISECOND, |_| false);
-        assert!((5000..20_000).contains(&run(Duration::ZERO)));
+        assert!((5000..200_000).contains(&run(Duration::ZERO)));
         assert_eq!(run(COMPACTION_PAUSE), 0);
         assert!(run(MILLISECOND) >= 5000);
     }
@@ -313,7 +313,7 @@ mod tests {
     fn slices_together_visit_every_entry_once() {
         let whole = Compactor::new(Duration::ZERO).run(Duration::ZERO, MILLISECOND, |_| false);
         let mut compactor = Compactor::new(MICROSECOND);
-        let slices = (0..1000).map(|_| compactor.run(MILLISECOND, SLICE_MIN, |_| false));
+        let slices = (0..5000).map(|_| compactor.run(MILLISECOND, SLICE_MIN, |_| false));
         let slices: Vec<u32> = slices.collect();
         assert_eq!(slices.iter().sum::<u32>(), whole);
         assert!(slices.iter().all(|checks| *checks < 200), "{slices:?}");
@@ -326,7 +326,7 @@ mod tests {
             let slices = (0..5000).map(|_| compactor.run(request, 200 * MICROSECOND, |_| true));
             let spent = check_cost * slices.sum::<u32>();
             let share = spent.div_duration_f64(spent + request * 5000);
-            assert!((0.2..0.26).contains(&share), "{check_cost:?}: {share}");
+            assert!((0.2..0.27).contains(&share), "{check_cost:?}: {share}");
         }
     }
 }

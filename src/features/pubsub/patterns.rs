@@ -6,6 +6,7 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 
 use crate::base::glob::{Pattern, PatternError};
+use crate::base::shrink::ShrinkIfSparse;
 
 use super::subscriptions::SubscriberIds;
 
@@ -54,10 +55,12 @@ impl Patterns {
             entry.subscribers.swap_remove(&id);
             if entry.subscribers.is_empty() {
                 bucket.swap_remove(name);
+                bucket.shrink_if_sparse();
             }
         }
         if bucket.is_empty() {
             self.by_prefix.remove(&prefix);
+            self.by_prefix.shrink_if_sparse();
             if let Some(count) = self.prefix_length_counts.get_mut(&prefix.len()) {
                 *count -= 1;
                 if *count == 0 {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 
 use crate::base::limits::{INLINE_FREE_ELEMENTS_MAX, TRACKING_TABLE_BYTES_MAX};
+use crate::base::shrink::ShrinkIfSparse;
 use crate::rt::discard;
 
 use super::message::ClientRef;
@@ -75,6 +76,7 @@ impl TrackingTable {
 
     fn subtract_from_totals(&mut self, key: Arc<[u8]>, readers: Vec<ClientRef>) -> KeyWithReaders {
         self.reader_count -= readers.len();
+        self.keys.shrink_if_sparse();
         self.memory_bytes -=
             KEY_OVERHEAD_BYTES + key.len() + readers.len() * size_of::<ClientRef>();
         (key, readers)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use crate::base::clock;
+use crate::base::shrink::ShrinkIfSparse;
 use crate::command::{BlockingSpec, Group};
 use crate::data::value::ValueRef;
 use crate::net::resp::Error;
@@ -168,6 +169,7 @@ impl WaitQueues {
         });
         if queues.is_empty() {
             self.by_key.remove(key);
+            self.by_key.shrink_if_sparse();
         }
         was_woken
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use crate::base::config::Durability;
+use crate::base::shrink::ShrinkIfSparse;
 use crate::base::slot::Placement;
 use crate::command::{Route, Spec};
 use crate::net::resp::{Error, Reply};
@@ -202,6 +203,7 @@ impl Waiters {
 
     pub fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.by_id.remove(&id)?;
+        self.by_id.shrink_if_sparse();
         if let Some(deadline_ms) = waiter.deadline_ms {
             self.deadlines.remove(&(deadline_ms, id));
         }

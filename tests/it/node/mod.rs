@@ -3,6 +3,7 @@
 mod large_checkpoints;
 mod memory;
 mod memory_freed;
+mod memory_returned;
 mod min_durability;
 pub mod order;
 mod pause;
