@@ -179,6 +179,11 @@ pub mod storage;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tools;
 
+/// Runs the examples of the guide as documentation tests.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/embedding.md")]
+struct EmbeddingGuide;
+
 // Module paths that applications rely on, kept for compatibility. Code in this crate uses the full paths.
 #[cfg(not(feature = "sim"))]
 #[doc(hidden)]
@@ -200,7 +205,7 @@ pub use self::{
     discovery::Discover,
     embed::{
         Builder, Call, Calls, Changes, Command, Ending, Error, Event, Map, Node, Ready, Replica,
-        Reply, Session, State, Watch, map,
+        Reply, Session, State, ToArg, Watch, map,
     },
     error::Fatal,
     node::{ClusterCounters, ClusterView, DigestView, Indexes, MemberView},

@@ -123,6 +123,8 @@ pub struct Client {
     pub tracked_requests: u32,
     /// The client has closed its side of the connection, or has dropped its blocked in-process call.
     pub has_peer_closed: bool,
+    /// The application has dropped its in-process call of `WAIT`.
+    pub has_dropped_wait: bool,
     pub forwarding: ForwardingState,
     /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the
     /// connection closes after that reply.

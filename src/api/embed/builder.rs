@@ -15,6 +15,12 @@ use crate::server::socket::Listening;
 
 use super::node::{Node, start};
 
+/// Starts a service for a node that has just started.
+pub(in crate::api) type StartService = Box<dyn FnOnce(Node) -> Result<(), Fatal>>;
+
+/// Binds the HTTP listeners, if the configuration has any.
+type BindHttp = fn(&Config) -> Result<Option<StartService>, Fatal>;
+
 /// The configuration of an embedded node. Created by [`Node::builder`].
 #[derive(Clone, Default)]
 pub struct Builder {
@@ -23,6 +29,8 @@ pub struct Builder {
     settings: Vec<(String, String)>,
     /// The error message for an invalid argument to a builder method. `start` returns it.
     error: Option<String>,
+    /// Set by the `http` module, which is built on this one.
+    bind_http: Option<BindHttp>,
 }
 
 impl Builder {
@@ -118,6 +126,11 @@ impl Builder {
         self
     }
 
+    pub(in crate::api) fn with_http(mut self, bind: BindHttp) -> Builder {
+        self.bind_http = Some(bind);
+        self
+    }
+
     /// Starts the node, and waits until its event-loop threads are running, its Raft log is open and it listens for
     /// peers. Commands can be sent immediately, but may wait until the node is [ready](Node::ready).
     ///
@@ -127,7 +140,9 @@ impl Builder {
     /// Returns [`Fatal`] if a setting is invalid, the directory is in use, corrupt or not writable, the peer port is
     /// taken, or the kernel does not support or allow the configured `io-backend`. Nothing is left running.
     pub fn start(self) -> Result<Node, Fatal> {
+        let bind_http = self.bind_http;
         let config = self.into_config()?;
+        let start_http = bind_http.map_or(Ok(None), |bind| bind(&config))?;
         let (layout, cpus) = placement::of_embedded(&config);
         for notice in config.notices() {
             tracing::warn!("{notice}");
@@ -140,6 +155,11 @@ impl Builder {
             service: None,
         })?;
         node.wait_started()?;
+        if let Some(Err(error)) = start_http.map(|start| start(node.without_ownership())) {
+            // The first error is the one to report.
+            let _ = node.stop().wait();
+            return Err(error);
+        }
         Ok(node)
     }
 
@@ -167,8 +187,8 @@ impl Builder {
                 }
             }
         }
-        if self.settings.iter().any(|(name, _)| name == "http-port") {
-            let text = "http-port is not supported in an embedded node: start http::Server beside the node";
+        if self.bind_http.is_none() && self.settings.iter().any(|(name, _)| name == "http-port") {
+            let text = "an embedded node gets its http-port from Builder::http_port";
             return Err(Fatal::Setup(text.into()));
         }
         let given = self.settings.iter();

@@ -5,6 +5,7 @@
 //! `server::assembly` starts the node's threads, and `server::inprocess` passes the application's commands to the
 //! event-loop threads.
 
+mod arguments;
 mod builder;
 mod changes;
 mod command;
@@ -24,7 +25,9 @@ mod redis_tests;
 #[cfg(test)]
 mod tests;
 
+pub use arguments::ToArg;
 pub use builder::Builder;
+pub(super) use builder::StartService;
 pub use changes::Changes;
 pub use command::{Command, Replica};
 pub use map::Map;

@@ -29,7 +29,19 @@ use super::watch::Watch;
 /// A `Node` is a handle that is cheap to clone and usable from any thread. Dropping the last handle and the last
 /// [`Session`] requests a shutdown. Use [`Node::stop`] to also wait for it.
 #[derive(Clone)]
-pub struct Node(Arc<NodeHandle>);
+pub struct Node(
+    Arc<NodeHandle>,
+    #[expect(dead_code, reason = "held for its `Drop`")] Option<Arc<Ownership>>,
+);
+
+/// Stops the node when it is dropped.
+struct Ownership(Arc<NodeHandle>);
+
+impl Drop for Ownership {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
 
 /// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts commands
 /// immediately, and replies to them once it is ready.
@@ -38,7 +50,11 @@ pub struct Node(Arc<NodeHandle>);
 /// The data directory cannot be used, or the process has run out of file descriptors or threads.
 pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
     let (handle, running) = assembly::start(parts)?;
-    Ok((Node(Arc::new(handle)), running))
+    let handle = Arc::new(handle);
+    Ok((
+        Node(handle.clone(), Some(Arc::new(Ownership(handle)))),
+        running,
+    ))
 }
 
 impl Node {
@@ -48,6 +64,16 @@ impl Node {
     /// The node exited during startup.
     pub(super) fn wait_started(&self) -> Result<(), Fatal> {
         self.0.lifecycle.wait_started(self.0.layout.cores)
+    }
+
+    /// A handle that does not keep the node running.
+    pub(super) fn without_ownership(&self) -> Node {
+        Node(self.0.clone(), None)
+    }
+
+    /// Runs `cleanup` when the node has stopped, before any [`Ending`] resolves.
+    pub(in crate::api) fn on_exit(&self, cleanup: impl FnOnce() + Send + 'static) {
+        self.0.lifecycle.on_exit(Box::new(cleanup));
     }
 
     /// Returns a builder with the default settings.
@@ -135,8 +161,9 @@ impl Node {
         self.0.node_state.users()
     }
 
-    /// Waits, without a timeout, until this node can serve requests: it has its data, it is the leader or in contact
-    /// with one, a `linearizable` read succeeds, and its eventually consistent databases are loaded.
+    /// Waits until this node can serve requests: it has its data, it is the leader or in contact with one, a
+    /// `linearizable` read succeeds, and its eventually consistent databases are loaded. It logs why it is waiting
+    /// every ten seconds. [`Ready::timeout`] limits the wait, and returns that reason.
     pub fn ready(&self) -> Ready {
         Ready::new(self.clone())
     }

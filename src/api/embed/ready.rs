@@ -1,12 +1,19 @@
 //! Readiness: whether a node serves reads in all its databases.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::mpsc;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use futures::channel::oneshot;
+use futures::future::{Either, select};
 
 use crate::base::config::Consistency;
 use crate::base::limits::DATABASES;
 use crate::base::sync::block_on;
+use crate::raft::Role;
 use crate::server::inprocess::{Error, Reply};
 
 use super::node::Node;
@@ -15,16 +22,50 @@ use super::session::Session;
 /// Resolves when the node is ready ([`Node::ready`]). Await it on any executor, or block with [`wait`](Ready::wait).
 ///
 /// # Errors
-/// [`Error::Stopped`] if the node has stopped or failed.
+/// [`Error::Stopped`] if the node has stopped or failed. [`Error::Unavailable`] after a [timeout](Ready::timeout).
 ///
 /// # Cancel safety
 /// Dropping the future does not affect the node.
 #[must_use = "nothing is waited for until it is awaited"]
-pub struct Ready(Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync>>);
+pub struct Ready {
+    probe: Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync>>,
+    node: Node,
+}
+
+/// How often a pending [`Ready`] logs its reason.
+const REASON_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Ready {
     pub(super) fn new(node: Node) -> Ready {
-        Ready(Box::pin(node.probe_until_ready()))
+        Ready {
+            probe: Box::pin(node.clone().probe_until_ready()),
+            node,
+        }
+    }
+
+    /// Gives up after `timeout`, counted from now, with an [`Error::Unavailable`] that says why the node is not ready.
+    /// The node keeps running.
+    pub fn timeout(self, timeout: Duration) -> Ready {
+        let Ready { probe, node } = self;
+        // No executor's timer can be assumed, so a thread keeps the time. Dropping `cancel` ends it early.
+        let (cancel, cancelled) = mpsc::channel::<Infallible>();
+        let (expire, expired) = oneshot::channel::<Infallible>();
+        let timer = std::thread::Builder::new().spawn(move || {
+            let _ = cancelled.recv_timeout(timeout);
+            drop(expire);
+        });
+        let waiting = node.clone();
+        let probe = Box::pin(async move {
+            let _cancel = cancel;
+            timer.map_err(|error| {
+                Error::Unavailable(format!("BUSY cannot start a timer thread: {error}"))
+            })?;
+            match select(probe, expired).await {
+                Either::Left((result, _)) => result,
+                Either::Right(_) => Err(Error::Unavailable(waiting.not_ready_reason())),
+            }
+        });
+        Ready { probe, node }
     }
 
     /// Blocks until the node is ready.
@@ -40,7 +81,7 @@ impl Future for Ready {
     type Output = Result<(), Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.as_mut().poll(context)
+        self.probe.as_mut().poll(context)
     }
 }
 
@@ -82,8 +123,26 @@ impl Node {
         Ok(numbers.map(|db| db.parse().expect("a number")).collect())
     }
 
+    /// Why the node is not ready, starting with an error code.
+    fn not_ready_reason(&self) -> String {
+        let view = self.cluster();
+        let voters = view.members.iter().filter(|member| member.voter);
+        let voters: Vec<_> = voters.map(|member| member.address.to_string()).collect();
+        match (view.role, view.has_quorum) {
+            (_, true) => "LOADING the node is catching up with its cluster".into(),
+            (Role::Down, _) => "LOADING the node is starting".into(),
+            _ if voters.is_empty() => "CLUSTERDOWN the node has not bootstrapped or joined a cluster: check that its peers run, with the same peer list and secret".into(),
+            _ => format!("CLUSTERDOWN no leader has a quorum of the voters {}", voters.join(", ")),
+        }
+    }
+
     async fn probe_until_ready(self) -> Result<(), Error> {
+        let mut last_logged = Instant::now();
         loop {
+            if last_logged.elapsed() >= REASON_LOG_INTERVAL {
+                last_logged = Instant::now();
+                tracing::warn!("not ready: {}", self.not_ready_reason());
+            }
             match self.probe_readiness(Consistency::Linearizable).await {
                 Ok(()) => return Ok(()),
                 // The read timed out waiting for a leader. If the node has stopped meanwhile, the next probe reports

@@ -551,3 +551,119 @@ fn an_early_write_to_an_eventually_consistent_database_after_restart_is_readable
         node.stop().wait().unwrap();
     }
 }
+
+/// Waits until `count` clients are blocked.
+fn await_blocked_clients(node: &Node, count: usize) {
+    eventually("the clients are blocked", || {
+        let info = node.execute(["INFO", "clients"]).wait().unwrap();
+        info.as_str()
+            .unwrap()
+            .contains(&format!("\nblocked_clients:{count}\r"))
+    });
+}
+
+#[test]
+fn a_session_goes_on_after_its_blocked_call_is_dropped_and_loses_no_element() {
+    for cores in [1, 3] {
+        let folder = tempfile::tempdir().unwrap();
+        let node = start_standalone(folder.path(), cores);
+        let session = node.session();
+        for line in [
+            "BLPOP q 0",
+            "BLMOVE q other LEFT LEFT 0",
+            "BZPOPMIN z 0",
+            "XREAD BLOCK 0 STREAMS s $",
+            "WAIT 1 0",
+        ] {
+            for pushes_first in [false, true] {
+                let mut blocked = session.execute(line.split(' '));
+                assert!(poll_once(&mut blocked).is_pending());
+                await_blocked_clients(&node, 1);
+                drop(blocked);
+                // `BLMOVE` has no reply that could be lost: its element is in one of the lists.
+                let is_pushed = pushes_first && !line.starts_with("BLMOVE");
+                if is_pushed {
+                    node.execute(["RPUSH", "q", "job"]).wait().unwrap();
+                }
+                assert_eq!(
+                    session.execute(["ECHO", "next"]).wait(),
+                    bytes_reply("next"),
+                    "{line}"
+                );
+                if !is_pushed {
+                    node.execute(["RPUSH", "q", "job"]).wait().unwrap();
+                }
+                let popped = session.execute(["BLPOP", "q", "30"]).wait().unwrap();
+                assert_eq!(
+                    format!("{popped:?}"),
+                    r#"Array([Bytes("q"), Bytes("job")])"#,
+                    "{line}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn ready_with_a_timeout_says_what_the_node_waits_for() {
+    let cluster = Cluster::new(2);
+    let await_reason = |node: &Node, expected: &str| {
+        eventually(expected, || {
+            let result = node.ready().timeout(Duration::from_millis(50)).wait();
+            result.is_err_and(|error| error.is_safe_to_retry() && error.text().contains(expected))
+        });
+    };
+    let first = cluster.builder(0).start().unwrap();
+    await_reason(&first, "has not bootstrapped or joined");
+    let second = cluster.builder(1).start().unwrap();
+    first
+        .ready()
+        .timeout(Duration::from_secs(60))
+        .wait()
+        .unwrap();
+    second.stop().wait().unwrap();
+    await_reason(&first, &cluster.addresses[1]);
+    first.stop().wait().unwrap();
+}
+
+#[test]
+fn the_http_port_serves_probes_and_the_console_until_the_last_handle_is_dropped() {
+    use std::io::{Read, Write};
+
+    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
+    let get = |path: &str| {
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+        write!(
+            stream,
+            "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+        )
+        .unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    };
+    for _restart in 0..2 {
+        let node = Node::builder()
+            .dir(folder.path())
+            .http_port(port)
+            .start()
+            .unwrap();
+        eventually("the node is ready", || {
+            get("/readyz").starts_with("HTTP/1.1 200")
+        });
+        assert!(get("/").contains("text/html"));
+        let ended = node.ended();
+        drop(node);
+        ended.wait().unwrap();
+    }
+    let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let error = Node::builder()
+        .dir(folder.path())
+        .http_port(port)
+        .start()
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("cannot listen for HTTP"),
+        "{error}"
+    );
+}

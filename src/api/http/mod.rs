@@ -21,7 +21,7 @@
 //! - A user who may run a command over RESP may also run it over HTTP. The metadata that HTTP adds to a response (key
 //!   version, TTL) needs no further permissions.
 //! - Buffered requests, and responses that a client has not read yet, are limited in size and subject to timeouts.
-//! - The HTTP thread may stop at any time: the rest of the node never waits for it.
+//! - The HTTP thread may stop at any time: a running node never waits for it.
 //!
 //! Not supported: HTTP/2, which a reverse proxy can provide.
 
@@ -30,6 +30,7 @@ mod auth;
 mod body;
 mod connections;
 mod console;
+mod embedded;
 mod health;
 mod idempotency;
 mod json;

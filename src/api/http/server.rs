@@ -7,9 +7,10 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
+use futures::channel::oneshot;
 use futures::future::{AbortHandle, Abortable};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -37,6 +38,9 @@ use super::state::{HttpState, host_names};
 
 /// How often the certificate files are checked for changes.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a stopping node waits for the listeners to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An HTTP server whose listeners are bound, but which is not serving yet.
 pub struct Server {
@@ -84,16 +88,25 @@ impl Server {
         for listener in &self.listeners {
             listener.set_nonblocking(true).map_err(failed)?;
         }
+        let (stop, stopped) = oneshot::channel::<Infallible>();
+        let (close, closed) = mpsc::channel::<Infallible>();
+        let served = node.clone();
         let run = move || {
             lower_priority();
-            LocalSet::new().block_on(&runtime, self.run(node));
+            LocalSet::new().block_on(&runtime, self.run(served, stopped));
+            drop(close);
         };
         let thread = std::thread::Builder::new().name("http".into());
-        thread.spawn(run).map(drop).map_err(failed)
+        thread.spawn(run).map_err(failed)?;
+        // An application may start another node on this port as soon as this one has stopped.
+        node.on_exit(move || {
+            drop(stop);
+            let _ = closed.recv_timeout(CLOSE_TIMEOUT);
+        });
+        Ok(())
     }
 
-    async fn run(self, node: Node) {
-        let ended = node.ended();
+    async fn run(self, node: Node, ended: oneshot::Receiver<Infallible>) {
         let state = Rc::new(HttpState::new(node, self.host_names));
         let tls = self.tls.map(|one| Rc::new(RefCell::new(one)));
         let connections = ConnectionTable::new(descriptor_budget().http_connections());

@@ -67,7 +67,7 @@ pub struct ChangeSet {
 }
 
 /// One event on a key or database.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Change {
     /// The database index, 0 to 15.
     pub database: u8,
@@ -77,6 +77,19 @@ pub struct Change {
     /// The keyspace notification's event name (`set`, `del`, `expired`), or the command name if there is none, as for
     /// custom commands.
     pub event: String,
+}
+
+impl fmt::Debug for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Change")
+            .field("database", &self.database)
+            .field(
+                "key",
+                &self.key.as_deref().map(crate::base::escape::DebugBytes),
+            )
+            .field("event", &self.event)
+            .finish()
+    }
 }
 
 /// The feed has a gap: some requested changes were never recorded or are no longer retained.

@@ -1,7 +1,11 @@
 //! A parsed reply that owns its data. The embedding API and the RESP client return this type.
 
+use std::fmt;
+
+use crate::base::escape::DebugBytes;
+
 /// An owned reply. It has RESP3's types, including maps and sets.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum Reply {
     /// A null reply, for example for a missing key or an aborted `EXEC`.
     Nil,
@@ -19,6 +23,24 @@ pub enum Reply {
     /// An error nested in another reply, such as that of one command in a transaction. A top-level error is returned as
     /// an [`Error`](crate::Error).
     Error(String),
+}
+
+impl fmt::Debug for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, value): (_, &dyn fmt::Debug) = match self {
+            Reply::Nil => return f.write_str("Nil"),
+            Reply::Status(text) => ("Status", text),
+            Reply::Bool(value) => ("Bool", value),
+            Reply::Int(value) => ("Int", value),
+            Reply::Double(value) => ("Double", value),
+            Reply::Bytes(bytes) => ("Bytes", &DebugBytes(bytes)),
+            Reply::Array(items) => ("Array", items),
+            Reply::Set(items) => ("Set", items),
+            Reply::Map(pairs) => ("Map", pairs),
+            Reply::Error(text) => ("Error", text),
+        };
+        f.debug_tuple(name).field(value).finish()
+    }
 }
 
 impl Reply {

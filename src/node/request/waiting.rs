@@ -210,7 +210,12 @@ pub(super) fn continue_replica_wait(
     awaited.ack_count = awaited.ack_count.max(*count);
     let (awaited, enough) = (*awaited, awaited.ack_count >= usize::from(awaited.replicas));
     let timed_out = clock::monotonic_ms() >= awaited.deadline_ms;
-    if enough || timed_out || clients.client(gather.client).is_none() {
+    if enough
+        || timed_out
+        || clients
+            .client(gather.client)
+            .is_none_or(|client| client.has_dropped_wait)
+    {
         return false;
     }
     if awaited.started_on_primary

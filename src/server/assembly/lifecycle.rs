@@ -24,6 +24,8 @@ struct LifecycleState {
     /// The wakers of pending [`Ending`] futures, each with its waiter id.
     waiters: Vec<(u64, Waker)>,
     last_waiter_id: u64,
+    cleanups: Vec<Box<dyn FnOnce() + Send>>,
+    has_cleaned_up: bool,
 }
 
 impl Lifecycle {
@@ -51,8 +53,24 @@ impl Lifecycle {
         }
     }
 
+    /// Runs `cleanup` just before the node counts as stopped, or now if that moment has passed.
+    pub fn on_exit(&self, cleanup: Box<dyn FnOnce() + Send>) {
+        let mut state = self.state.lock();
+        if !state.has_cleaned_up {
+            return state.cleanups.push(cleanup);
+        }
+        drop(state);
+        cleanup();
+    }
+
     /// Records that the node has stopped, and wakes all waiters.
     pub fn mark_stopped(&self, result: Result<(), String>) {
+        let cleanups = {
+            let mut state = self.state.lock();
+            state.has_cleaned_up = true;
+            std::mem::take(&mut state.cleanups)
+        };
+        cleanups.into_iter().for_each(|cleanup| cleanup());
         let mut state = self.state.lock();
         state.exit_result = Some(result);
         let waiting = std::mem::take(&mut state.waiters);

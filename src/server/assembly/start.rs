@@ -40,7 +40,7 @@ pub struct Running {
     node_state: Arc<NodeState>,
 }
 
-/// Other threads' handle to a running node. Dropping it requests a stop.
+/// Other threads' handle to a running node.
 pub(crate) struct NodeHandle {
     /// Each core's queue of calls: commands that other threads of this process send without a socket.
     pub queues: Vec<Arc<CallQueue>>,
@@ -60,12 +60,6 @@ impl NodeHandle {
     pub fn stop(&self) {
         // The send fails only if the node has already stopped.
         let _ = self.events.send(node::Event::StopRequested);
-    }
-}
-
-impl Drop for NodeHandle {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 

@@ -28,7 +28,7 @@ use super::{Reply, parse};
 ///
 /// # Cancel safety
 /// A call that is dropped while still queued is not executed. If it is dropped later, it may or may not be executed.
-/// Other calls are unaffected.
+/// Other calls are unaffected. A dropped `BLPOP` or `WAIT` stops waiting, and its session goes on.
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Call {
     pub(crate) stage: CallStage,

@@ -49,6 +49,8 @@ pub(crate) struct CallSlots {
     cancelled_waits: Vec<WaitHandle>,
     /// Some calls are still in `queue`, because the last drain had no capacity for them.
     has_backlog: bool,
+    /// A cancellation has ended, so its session may have calls to dispatch.
+    has_resumable_session: bool,
     is_open: bool,
     is_closing: bool,
     /// Shutdown no longer waits for calls in flight.
@@ -70,7 +72,7 @@ struct CallSlot {
     has_session_ended: bool,
     /// The session was closed by `CLIENT KILL`.
     killed: bool,
-    /// The slot's call is blocked on a key, and is being cancelled.
+    /// The slot's blocking call is being cancelled. It may get no reply, so the next call waits until that is done.
     is_cancelling: bool,
     /// The slot is listed in `dirty_slots`.
     dirty: bool,
@@ -80,6 +82,22 @@ impl CallSlot {
     /// Whether shutdown can proceed without waiting for this slot.
     fn is_drained(&self) -> bool {
         self.in_flight.is_empty() || self.client.awaits_replicas
+    }
+
+    /// Starts to cancel a blocking command or a `WAIT` whose future was dropped. Returns the wait that the shard must
+    /// end. An element that is popped for the call meanwhile goes back.
+    #[inline]
+    fn cancel_if_dropped(&mut self) -> Option<WaitHandle> {
+        let is_dropped =
+            |call: Option<&Arc<PendingCall>>| call.is_some_and(|call| call.is_abandoned());
+        // `WAIT` starts only after all earlier replies, and no call is dispatched after a blocking one.
+        self.client.has_dropped_wait =
+            self.client.awaits_replicas && is_dropped(self.in_flight.front());
+        if !self.client.blocking.is_in_flight() || !is_dropped(self.in_flight.back()) {
+            return None;
+        }
+        (self.is_cancelling, self.client.has_peer_closed) = (true, true);
+        self.client.blocking.cancel()
     }
 }
 
@@ -99,6 +117,7 @@ impl CallSlots {
             dirty_slots: Vec::new(),
             cancelled_waits: Vec::new(),
             has_backlog: false,
+            has_resumable_session: false,
             is_open: false,
             is_closing: false,
             is_shutdown_forced: false,
@@ -187,6 +206,11 @@ impl CallSlots {
             let text = "ERR the session was ended by CLIENT KILL";
             dequeued.call.complete(Err(Error::Command(text.into())));
             return None;
+        }
+        if slot.client.blocking.is_in_flight() || slot.is_cancelling {
+            let wait = slot.cancel_if_dropped();
+            self.cancelled_waits.extend(wait);
+            return Some(dequeued);
         }
         let request = &dequeued.request;
         let session = &mut slot.client.session;
@@ -299,12 +323,16 @@ impl CallSlots {
         }
         out.drain(..offset);
         slot.client.out = out;
+        let mut is_resumable = false;
         if slot.client.is_idle() && (slot.is_cancelling || slot.killed) {
             for call in slot.in_flight.drain(..) {
                 call.complete(Err(Error::stopped()));
             }
+            (slot.is_cancelling, slot.client.has_peer_closed) = (false, false);
+            is_resumable = !slot.undispatched_calls.is_empty();
         }
         match slot.session {
+            Some(_) if is_resumable => self.has_resumable_session = true,
             None if slot.in_flight.is_empty() && !is_queued => {
                 self.standalone_in_flight -= 1;
                 self.release(id);
@@ -324,6 +352,9 @@ impl CallSlots {
     fn cancel_abandoned_calls(&mut self) {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
+            if slot.is_used {
+                self.cancelled_waits.extend(slot.cancel_if_dropped());
+            }
             let wait = slot.client.blocking.wait();
             if !slot.is_used || !(slot.client.awaits_replicas || wait.is_some()) {
                 continue;
@@ -433,13 +464,8 @@ impl Clients for CallSlots {
         self.mark_dirty(id);
         let slot = self.get(id)?;
         // A reply may arrive before the next tick finds a dropped call, and a popped element must then go back.
-        if slot.client.blocking.wait().is_some()
-            && slot.session.is_none()
-            && slot.in_flight.iter().all(|call| call.is_abandoned())
-        {
-            (slot.is_cancelling, slot.client.has_peer_closed) = (true, true);
-            let wait = slot.client.blocking.cancel();
-            self.cancelled_waits.extend(wait);
+        if let Some(wait) = slot.cancel_if_dropped() {
+            self.cancelled_waits.push(wait);
         }
         self.get(id).map(|slot| &mut slot.client)
     }
@@ -488,12 +514,14 @@ impl Frontend for CallSlots {
             let queue = self.queue.clone();
             self.has_backlog = queue.drain_into(self);
         }
+        self.has_resumable_session = false;
         let any = self.dispatch_standalone_calls(engine);
         self.dispatch_session_calls(engine) | any
     }
 
     fn has_work(&self) -> bool {
-        !self.cancelled_waits.is_empty() || (self.is_open && self.queue.has_work())
+        !self.cancelled_waits.is_empty()
+            || (self.is_open && (self.has_resumable_session || self.queue.has_work()))
     }
 
     fn flush(&mut self, _ring: &Ring, _now_ms: u64) {

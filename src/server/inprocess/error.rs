@@ -27,9 +27,15 @@ impl Error {
         }
     }
 
-    /// Whether the command is known not to have been executed, so that it may be sent again.
+    /// Whether the command is known not to have been executed, because of the node's state, so that it may be sent again.
     pub fn is_safe_to_retry(&self) -> bool {
-        matches!(self, Error::Unavailable(_) | Error::Stopped(_))
+        match self {
+            Error::Command(text) => text.starts_with("NOREPLICAS ") || text.starts_with("LOADING "),
+            // A write that was in flight during an I/O error may be in the log.
+            Error::Unavailable(text) => !text.starts_with("MISCONF the log cannot be written"),
+            Error::Uncertain(_) => false,
+            Error::Stopped(_) => true,
+        }
     }
 
     /// Classifies an error reply by its code.
@@ -62,3 +68,36 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::error::Unavailable::*;
+
+    #[test]
+    fn a_refusal_is_safe_to_retry_exactly_if_it_had_no_effect() {
+        let not_leader = NotLeader {
+            leader: 1,
+            address: "a".into(),
+        };
+        let others = [
+            NoLeader,
+            VotesWithheld,
+            Busy("now"),
+            NoReplicas,
+            Stopping,
+            Uncertain,
+            Loading,
+            Witness,
+        ];
+        for refusal in others.into_iter().chain([
+            not_leader,
+            Poisoned("EIO".into()),
+            DiskFull("ENOSPC".into()),
+        ]) {
+            let error = Error::from_reply(refusal.to_string());
+            assert_eq!(error.is_safe_to_retry(), refusal.had_no_effect(), "{error}");
+        }
+        assert!(!Error::from_reply("ERR syntax error".into()).is_safe_to_retry());
+    }
+}

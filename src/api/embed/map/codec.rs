@@ -3,9 +3,8 @@
 use std::error::Error;
 use std::io::Cursor;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::de::value::{BorrowedStrDeserializer, I64Deserializer, U64Deserializer};
-use serde::{Deserialize, Serialize};
 
 /// An encoding or decoding error.
 pub type CodecError = Box<dyn Error + Send + Sync>;
@@ -79,23 +78,18 @@ impl Codec for MessagePack {
     }
 
     fn decode_key<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-        let text = std::str::from_utf8(bytes).ok();
-        let as_text = text.and_then(|text| try_deserialize(BorrowedStrDeserializer::new(text)));
-        let as_number = || {
-            let text = text?;
-            let positive = text
-                .parse()
-                .ok()
-                .map(U64Deserializer::new)
-                .and_then(try_deserialize);
-            positive.or_else(|| {
-                text.parse()
-                    .ok()
-                    .map(I64Deserializer::new)
-                    .and_then(try_deserialize)
-            })
-        };
-        match as_text.or_else(as_number) {
+        // Undo `encode_key`: try each MessagePack value that it stores as this text.
+        let from_text = std::str::from_utf8(bytes).ok().and_then(|text| {
+            let decode = |packed: Result<Vec<u8>, CodecError>| Self::decode(&packed.ok()?).ok();
+            decode(Self::encode(text))
+                .or_else(|| {
+                    (bytes.len() == 16)
+                        .then(|| decode(Ok([&WIDE_INTEGER_HEADER, bytes].concat())))?
+                })
+                .or_else(|| decode(Self::encode(&text.parse::<u64>().ok()?)))
+                .or_else(|| decode(Self::encode(&text.parse::<i64>().ok()?)))
+        });
+        match from_text {
             Some(key) => Ok(key),
             None if bytes
                 .first()
@@ -109,23 +103,20 @@ impl Codec for MessagePack {
     }
 }
 
+/// A 128-bit integer is encoded as 16 bytes after this header. As a key, it loses the header if they are valid UTF-8.
+const WIDE_INTEGER_HEADER: [u8; 2] = [0xc4, 16];
+
 /// Whether this MessagePack marker starts a string or an integer. Such keys are stored as plain text instead.
 fn is_string_or_integer_marker(first: u8) -> bool {
     matches!(first, 0x00..=0x7f | 0xa0..=0xbf | 0xcc..=0xd3 | 0xd9..=0xdb | 0xe0..=0xff)
-}
-
-fn try_deserialize<'de, T, D>(from: D) -> Option<T>
-where
-    T: Deserialize<'de>,
-    D: serde::Deserializer<'de, Error = serde::de::value::Error>,
-{
-    T::deserialize(from).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
     use std::fmt::Debug;
+
+    use serde::Deserialize;
 
     use super::*;
 
@@ -158,6 +149,26 @@ mod tests {
         assert_key_stored_as((1_u8, "a".to_string()), b"\x92\x01\xa1a");
         assert_key_stored_as(true, b"\xc3");
         assert_key_stored_as('x', b"x");
+    }
+
+    #[test]
+    fn wrapped_and_128_bit_keys_are_decoded() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Id<T>(T);
+        assert_key_stored_as(Id(7_u64), b"7");
+        assert_key_stored_as(Id(Id(-7_i8)), b"-7");
+        assert_key_stored_as(Id("7".to_string()), b"7");
+        assert_key_stored_as(Some(7_u8), b"7");
+        assert_key_stored_as(Some(UserKind::Guest), b"Guest");
+        assert_key_stored_as(None::<String>, b"\xc0");
+        assert_key_stored_as(7_u128, &7_u128.to_be_bytes());
+        assert_key_stored_as(
+            Id(u128::from_be_bytes(*b"1234567890123456")),
+            b"1234567890123456",
+        );
+        assert_key_stored_as(-1_i128, &[&WIDE_INTEGER_HEADER[..], &[0xff; 16]].concat());
+        assert_key_stored_as(1_234_567_890_123_456_u64, b"1234567890123456");
+        assert_key_stored_as(std::net::Ipv4Addr::LOCALHOST, b"\x94\x7f\x00\x00\x01");
     }
 
     #[test]

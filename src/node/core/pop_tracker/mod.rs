@@ -17,7 +17,7 @@ use crate::base::config::Durability;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, version};
-use crate::client::{Client, Clients, INTERNAL_CLIENT, OutputState};
+use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputState};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
 use crate::command::{Flags, Spec};
@@ -397,6 +397,7 @@ impl TrackedRequest {
 fn has_given_up(client: &Client, caller: &Caller, request: &TrackedRequest) -> bool {
     client.has_peer_closed
         && (client.blocking.is_cancelling(caller.seq)
+            || (caller.client & CALL_ID_BIT != 0 && client.blocking.is_submitted(caller.seq))
             || clock::monotonic_ms() > request.started_ms + HALF_CLOSED_POP_MS_MAX)
 }
 
