@@ -10,6 +10,7 @@
 mod backlog;
 mod blocking;
 mod connection;
+mod filter;
 mod forwarding;
 mod read_window;
 mod request;
@@ -21,6 +22,7 @@ mod view;
 pub use backlog::Backlog;
 pub use blocking::WaitHandle;
 pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
+pub use filter::ClientFilter;
 pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
 };

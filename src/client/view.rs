@@ -96,7 +96,7 @@ impl ClientView<'_> {
     }
 
     /// The `flags` field, with the same letters as Redis.
-    fn flags(&self) -> String {
+    pub(super) fn flags(&self) -> String {
         let tracking = &self.session.tracking;
         let letters = [
             (self.session.role == Role::Monitor, 'O'),

@@ -12,7 +12,13 @@ use crate::data::keyspace::{
 use crate::data::value::{NonStringValue, StringRef, Value};
 use crate::net::resp::{Args, Error};
 
-use super::script_stop::ScriptMode;
+/// How a command's scripts run; see `script_stop.rs`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ScriptMode {
+    pub is_provisional: bool,
+    /// A long script that can have no effect ends with `RERUN`: nobody needs its reply, or it is to run elsewhere.
+    pub skips_long_scripts: bool,
+}
 
 /// A deterministic random generator. For a write it is seeded from the log entry and the command's position in that
 /// entry, so every replica gets the same numbers. Reads share one generator per shard.

@@ -8,7 +8,7 @@ pub(super) const UNSUPPORTED_COMMANDS: &str = "\
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots \
     cluster|forget cluster|getslotmigrations cluster|meet cluster|migrateslots cluster|migration \
     cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot \
-    cluster|slot-stats cluster|syncslots commandlog failover hotkeys migrate \
+    cluster|slot-stats cluster|syncslots failover migrate \
     module|load module|loadex module|unload script|show trimslots";
 
 /// Data types that quorate does not have, each with its commands. A name that ends in a dot is a prefix.

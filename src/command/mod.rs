@@ -82,7 +82,7 @@ mod user_settings;
 pub use access::Access;
 pub use blocking::BlockingSpec;
 pub use confinement::{ConfinementCache, ScriptIdentity};
-pub use context::{Context, Rng};
+pub use context::{Context, Rng, ScriptMode};
 pub use eval::{declares_no_writes, has_uncached_script, skip_scripts_in_entry};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
 pub use expiry::parse_timeout_ms;
@@ -116,7 +116,7 @@ pub use replicaof::{
 };
 pub use resolve::{built_in_command, by_full_name, resolve, resolve_by_original_name};
 pub use runner::{ChangeOrigin, Listener, run, run_queued_command, run_read, run_with_owned_reply};
-pub use script_stop::{LongScript, RERUN, ScriptMode, may_be_provisional, script_fingerprint};
+pub use script_stop::{LongScript, RERUN, may_be_provisional, script_fingerprint};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };

@@ -14,21 +14,13 @@ use crate::base::limits::SCRIPT_PROVISIONAL_WORK;
 use crate::catalog::{Catalog, version};
 use crate::net::resp::{Args, Error};
 
-use super::context::Context;
+use super::context::{Context, ScriptMode};
 use super::lua;
 use super::runner::Listener;
 use super::spec::{Outcome, Spec};
 
 /// The reply of a script that has stopped without effect and must run again. No client sees it.
 pub const RERUN: Error = Error::from_static("TRYAGAIN the script has stopped without effect");
-
-/// How a command's scripts run.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ScriptMode {
-    pub is_provisional: bool,
-    /// A long script that can have no effect ends with [`RERUN`]: nobody needs its reply, or it is to run elsewhere.
-    pub skips_long_scripts: bool,
-}
 
 /// A script that has run for a while, and of which it is known whether it can be killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -29,8 +29,8 @@ use std::sync::LazyLock;
 use crate::catalog::version;
 
 use super::families::{
-    acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, keys, list, multi, pubsub,
-    scripting, sentinel, server, set, stream, string, zset,
+    acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, hot_spots, keys, list, multi,
+    pubsub, scripting, sentinel, server, set, stream, string, zset,
 };
 use super::rename::{CommandNames, lock_command_names};
 use super::spec::Spec;
@@ -55,6 +55,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     levels::SPECS,
     server::SPECS,
     diagnostics::SPECS,
+    hot_spots::SPECS,
     cluster::SPECS,
     group_split::SPECS,
     super::handover::SPECS,

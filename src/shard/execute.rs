@@ -18,7 +18,7 @@ use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::data::value::chunk::PopInfo;
-use crate::net::resp::{Args, Error, Protocol, Reply, encode, encode_bulk};
+use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, encode, encode_bulk};
 
 use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
 use super::loan::{LoanId, ShardMessage};
@@ -112,14 +112,14 @@ pub trait Host: Listener {
         0
     }
 
-    /// Records statistics for the multi-shard command at the start of `bytes`. `ns` is its execution time, summed over
+    /// Records statistics for the multi-shard command at the start of `bytes`. Its execution time is the sum over
     /// all shards.
     fn record_multi_shard_command(
         &mut self,
         _spec: &Spec,
         _bytes: &[u8],
         _caller: Option<&Caller>,
-        _ns: u64,
+        _cost: CommandCost,
     ) {
     }
 

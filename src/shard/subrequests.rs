@@ -10,7 +10,7 @@ use crate::base::metrics::Timing;
 use crate::command::{
     MultiShardKind, Rng, by_id, decode_queued_command, mutation, run, run_queued_command,
 };
-use crate::net::resp::{Args, Reply, encode, encode_array_header};
+use crate::net::resp::{Args, CommandCost, Reply, encode, encode_array_header};
 
 use super::delivery::Delivery;
 use super::execute::{CallerListener, Command, ExecResources, Host};
@@ -108,7 +108,11 @@ impl Shard {
         match command.caller {
             Some(_) => self.subrequest_outputs.numbers.push(ns),
             None if usize::from(owners[0]) == self.id => {
-                host.record_multi_shard_command(command.spec, command.bytes, None, ns)
+                let cost = CommandCost {
+                    elapsed_ns: Some(ns),
+                    reply_bytes: 0,
+                };
+                host.record_multi_shard_command(command.spec, command.bytes, None, cost)
             }
             None => {}
         }
@@ -283,7 +287,7 @@ impl Shard {
             let (caller, spec) = caller
                 .zip(spec)
                 .expect("a planned multi-shard command has a caller and a valid header");
-            let (mut sum, mut ns) = (0, 0);
+            let (mut sum, mut ns, mut reply_bytes) = (0, 0, 0);
             values.clear();
             if matches!(
                 multi_shard.kind,
@@ -298,7 +302,7 @@ impl Shard {
                 }
                 ns += readers[shard].next_number();
             }
-            let mut write = |out: &mut Vec<u8>| match multi_shard.kind {
+            let encode_reply = |out: &mut Vec<u8>| match multi_shard.kind {
                 MultiShardKind::KeyValuePairs => encode(&Reply::Ok, caller.protocol, out),
                 MultiShardKind::SumOfCounts => {
                     encode(&Reply::Int(sum as i64), caller.protocol, out)
@@ -308,6 +312,11 @@ impl Shard {
                     out.reserve(values.iter().map(|value| value.len()).sum());
                     values.iter().for_each(|value| out.extend_from_slice(value));
                 }
+            };
+            let mut write = |out: &mut Vec<u8>| {
+                let before = out.len();
+                encode_reply(out);
+                reply_bytes = out.len() - before;
             };
             let id = (delivery.id, ordinal + multi_shard.ordinal);
             if self.waiting.holds.contains(id) {
@@ -325,7 +334,11 @@ impl Shard {
             } else {
                 host.reply(origin, caller, &mut write);
             }
-            host.record_multi_shard_command(spec, bytes, Some(caller), ns);
+            let cost = CommandCost {
+                elapsed_ns: Some(ns),
+                reply_bytes,
+            };
+            host.record_multi_shard_command(spec, bytes, Some(caller), cost);
         }
     }
 }

@@ -5,7 +5,6 @@
 //! 9.1.
 
 use super::directive::{Directive, Effect, ValueKind};
-use super::keyspace_events::UNSUPPORTED_CLASSES;
 use super::table::{Name, int, memory};
 
 use Effect::{DefaultOnly, Fixed, Ignored};
@@ -54,7 +53,6 @@ const TRANSPORTS: Effect = Ignored("Multipath TCP and RDMA are not supported");
 const LOG_FORMAT: Effect = Ignored("the log has one format");
 const USER_DATA_IN_LOG: Effect =
     Ignored("the log always includes keys that REPLICAOF skips and the output of redis.log");
-const COMMAND_LOG: Effect = Ignored("only slow commands are logged; see SLOWLOG");
 const MISSING_FEATURE: Effect = Ignored("the feature does not exist here");
 
 const fn ignored(
@@ -216,10 +214,6 @@ pub(super) const IGNORED_DIRECTIVES: &[Directive] = &[
     ignored("log-format", "legacy", Word(&["legacy", "logfmt", "json"]), LOG_FORMAT),
     ignored("log-timestamp-format", "legacy", Word(&["legacy", "iso8601", "milliseconds"]), LOG_FORMAT),
     ignored("hide-user-data-from-log", "no", Flag, USER_DATA_IN_LOG),
-    ignored("commandlog-large-reply-max-len", "128", ANY_INTEGER, COMMAND_LOG),
-    ignored("commandlog-large-request-max-len", "128", ANY_INTEGER, COMMAND_LOG),
-    ignored("commandlog-reply-larger-than", "1048576", ANY_INTEGER, COMMAND_LOG),
-    ignored("commandlog-request-larger-than", "1048576", ANY_INTEGER, COMMAND_LOG),
     ignored("shutdown-on-sigint", "default", List, SHUTDOWN),
     ignored("shutdown-on-sigterm", "default", List, SHUTDOWN),
     ignored("shutdown-timeout", "10", ANY_INTEGER, SHUTDOWN),
@@ -314,10 +308,6 @@ pub(super) fn nearest_supported_value(name: Name, value: &str) -> Option<(String
             let value = value.to_ascii_lowercase();
             let reason = "eviction by least recent modification is not supported";
             Some((format!("{}-lru", value.strip_suffix("-lrm")?), reason))
-        }
-        Name::NotifyKeyspaceEvents if value.contains(UNSUPPORTED_CLASSES) => {
-            let reason = "overwrite, type-change and subkey events are not supported";
-            Some((value.replace(UNSUPPORTED_CLASSES, ""), reason))
         }
         _ => None,
     }

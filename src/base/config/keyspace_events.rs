@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 /// A class of keyspace notifications. Each variant's comment gives its letter in the setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u16)]
+#[repr(u32)]
 pub enum EventClass {
     /// `g`: commands on keys of any type.
     Generic = 1,
@@ -36,10 +36,22 @@ pub enum EventClass {
     Keyevent = 1 << 12,
     /// `m`: a key miss.
     Miss = 1 << 13,
+    /// `o`: a key's whole value was replaced.
+    Overwritten = 1 << 14,
+    /// `c`: the new value has another type.
+    TypeChanged = 1 << 15,
+    /// `S`: publish changed hash fields on the `__subkeyspace@` channels.
+    Subkeyspace = 1 << 16,
+    /// `T`: on the `__subkeyevent@` channels.
+    Subkeyevent = 1 << 17,
+    /// `I`: on the `__subkeyspaceitem@` channels.
+    SubkeyspaceItem = 1 << 18,
+    /// `V`: on the `__subkeyspaceevent@` channels.
+    SubkeyspaceEvent = 1 << 19,
 }
 
 /// Each class with its letter, in the order in which Redis prints them.
-const CLASS_LETTERS: [(char, EventClass); 14] = [
+const CLASS_LETTERS: [(char, EventClass); 20] = [
     ('g', EventClass::Generic),
     ('$', EventClass::String),
     ('l', EventClass::List),
@@ -51,9 +63,15 @@ const CLASS_LETTERS: [(char, EventClass); 14] = [
     ('t', EventClass::Stream),
     ('d', EventClass::Module),
     ('n', EventClass::New),
+    ('o', EventClass::Overwritten),
+    ('c', EventClass::TypeChanged),
     ('K', EventClass::Keyspace),
     ('E', EventClass::Keyevent),
     ('m', EventClass::Miss),
+    ('S', EventClass::Subkeyspace),
+    ('T', EventClass::Subkeyevent),
+    ('I', EventClass::SubkeyspaceItem),
+    ('V', EventClass::SubkeyspaceEvent),
 ];
 
 impl EventClass {
@@ -63,20 +81,17 @@ impl EventClass {
     }
 }
 
-/// The letters of the event classes that Redis 8 has and this server does not send.
-pub(super) const UNSUPPORTED_CLASSES: [char; 6] = ['o', 'c', 'S', 'T', 'I', 'V'];
-
 /// The classes that the letter `A` stands for: the first ten, from `Generic` to `Module`.
-const ALIAS_A_CLASSES: u16 = EventClass::New as u16 - 1;
+const ALIAS_A_CLASSES: u32 = EventClass::New as u32 - 1;
 
 /// A bit set of [`EventClass`]es.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct KeyspaceEvents(u16);
+pub struct KeyspaceEvents(u32);
 
 impl KeyspaceEvents {
     #[inline]
     pub fn has(self, class: EventClass) -> bool {
-        self.0 & class as u16 != 0
+        self.0 & class as u32 != 0
     }
 }
 
@@ -87,12 +102,14 @@ impl FromStr for KeyspaceEvents {
         let mut bits = 0;
         for letter in text.chars() {
             bits |= match CLASS_LETTERS.iter().find(|(known, _)| *known == letter) {
-                Some((_, class)) => *class as u16,
+                Some((_, class)) => *class as u32,
                 None if letter == 'A' => ALIAS_A_CLASSES,
                 // Redis' array events are accepted and ignored: that data type does not exist here.
                 None if letter == 'a' => 0,
                 None => {
-                    return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into());
+                    return Err(
+                        "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".into(),
+                    );
                 }
             };
         }
@@ -107,7 +124,7 @@ impl fmt::Display for KeyspaceEvents {
             f.write_str("A")?;
         }
         let letters = CLASS_LETTERS.iter().filter(|(_, class)| {
-            self.has(*class) && !(is_all && *class as u16 & ALIAS_A_CLASSES != 0)
+            self.has(*class) && !(is_all && *class as u32 & ALIAS_A_CLASSES != 0)
         });
         letters
             .into_iter()
@@ -125,6 +142,7 @@ mod tests {
             ("", ""),
             ("KEA", "AKE"),
             ("AKEmn", "AnKEm"),
+            ("VITSconKg", "gnocKSTIV"),
             ("Kx$gl", "g$lxK"),
             ("g$lshzxetdE", "AE"),
         ] {

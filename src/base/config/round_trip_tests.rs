@@ -115,8 +115,8 @@ fn valkey_aliases_set_the_canonical_directives() {
                  commandlog-slow-execution-max-len 1000000";
     let config = parse_config(text).unwrap();
     assert_eq!(config.source_login(), (Some("u"), Some("s3cret")));
-    assert_eq!(config.slowlog_us_min(), Some(5));
-    assert_eq!(config.slowlog_len_max(), 1_000_000);
+    assert_eq!(config.command_log_limits()[0].0, 5);
+    assert_eq!(config.command_log_limits()[0].1, 1_000_000);
     assert!(
         config
             .get("primary*")
@@ -138,7 +138,6 @@ fn harmless_unsupported_directives_produce_a_notice() {
         ("databases 64", "stays '16'"),
         ("proto-max-bulk-len 1gb", "stays '536870912'"),
         ("maxmemory-policy allkeys-lrm", "is 'allkeys-lru' instead"),
-        ("notify-keyspace-events KEaocS", "is 'KEa' instead"),
         ("repl-diskless-load flush-before-load", "has no effect"),
         ("cluster-slot-stats-enabled cpu net", "has no effect"),
         ("watchdog-period 200", "has no effect"),
@@ -149,7 +148,6 @@ fn harmless_unsupported_directives_produce_a_notice() {
     }
     let mut config = Config::default();
     assert!(config.set(&[("maxmemory-policy", "allkeys-lrm")]).is_err());
-    assert!(config.set(&[("notify-keyspace-events", "Ko")]).is_err());
 }
 
 #[test]

@@ -41,8 +41,8 @@ fn typed_accessors_return_the_defaults_of_a_new_config() {
         (config.log_level(), config.log_file()),
         (LogLevel::Notice, None)
     );
-    assert_eq!(config.slowlog_us_min(), Some(10_000));
-    assert_eq!(config.slowlog_len_max(), 128);
+    assert_eq!(config.command_log_limits()[0].0, 10_000);
+    assert_eq!(config.command_log_limits()[0].1, 128);
 }
 
 #[test]

@@ -507,9 +507,24 @@ impl Config {
         }
     }
 
-    /// The slow log threshold; `None` if the slow log is disabled.
-    pub fn slowlog_us_min(&self) -> Option<u64> {
-        u64::try_from(self.int_value(Name::SlowlogLogSlowerThan)).ok()
+    /// The threshold and the maximum length of the logs of slow commands, large requests and large replies. The
+    /// threshold of a disabled log is `u64::MAX`.
+    pub fn command_log_limits(&self) -> [(u64, usize); 3] {
+        [
+            (Name::SlowlogLogSlowerThan, Name::SlowlogMaxLen),
+            (
+                Name::CommandlogRequestLargerThan,
+                Name::CommandlogLargeRequestMaxLen,
+            ),
+            (
+                Name::CommandlogReplyLargerThan,
+                Name::CommandlogLargeReplyMaxLen,
+            ),
+        ]
+        .map(|(threshold, len_max)| {
+            let threshold = u64::try_from(self.int_value(threshold)).unwrap_or(u64::MAX);
+            (threshold, self.int_value(len_max) as usize)
+        })
     }
 
     /// The maximum number of arguments in a slow log entry, and the maximum size of each.
@@ -524,9 +539,5 @@ impl Config {
     /// The run time after which a script is logged as slow; 0 means never.
     pub fn slow_script_ms(&self) -> u64 {
         self.int_value(Name::BusyReplyThreshold) as u64
-    }
-
-    pub fn slowlog_len_max(&self) -> usize {
-        self.int_value(Name::SlowlogMaxLen) as usize
     }
 }

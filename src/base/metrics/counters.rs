@@ -7,11 +7,11 @@ use crate::base::escape;
 use crate::base::limits::ERROR_CODES_MAX;
 
 use super::acl_log::{AclLog, AclLogEntry};
+use super::command_log::{CommandLog, CommandLogKind};
 use super::commands::CommandMetrics;
 use super::error_replies::take_error_replies;
 use super::events::LatencyEvents;
 use super::iteration::IterationBudget;
-use super::slowlog::SlowLog;
 use super::stages::StageLatencies;
 use super::timing::Timing;
 
@@ -140,7 +140,7 @@ pub struct CoreMetrics {
     pub commands: CommandMetrics,
     pub errors: ErrorCounts,
     pub stage_latencies: StageLatencies,
-    pub slow_log: SlowLog,
+    pub command_logs: [CommandLog; CommandLogKind::ALL.len()],
     pub acl_log: AclLog,
     pub iteration_budget: IterationBudget,
     pub latency_events: LatencyEvents,
@@ -155,7 +155,7 @@ impl CoreMetrics {
         Timing::start(short, &mut self.short_command_count)
     }
 
-    /// Counts an executed command. Returns its duration in microseconds if it was timed.
+    /// Counts an executed command. Returns its duration in nanoseconds if it was timed.
     #[inline]
     pub fn record_call(&mut self, id: u16, timing: Timing, has_failed: bool) -> Option<u64> {
         let time = timing.end();
@@ -163,7 +163,7 @@ impl CoreMetrics {
         self.commands.record_call(id, has_failed, time);
         time.map(|(ns, weight)| {
             self.iteration_budget.charge_measured(ns * weight);
-            ns / 1000
+            ns
         })
     }
 
@@ -209,14 +209,14 @@ impl CoreMetrics {
 
     /// Resets the statistics (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
-        // Keep the slow log, the latency events and the ACL log: as in Redis, each has its own reset command.
-        let (slow_log, latency_events, acl_log) = (
-            std::mem::take(&mut self.slow_log),
+        // Keep the command logs, the latency events and the ACL log: as in Redis, each has its own reset command.
+        let (command_logs, latency_events, acl_log) = (
+            std::mem::take(&mut self.command_logs),
             std::mem::take(&mut self.latency_events),
             std::mem::take(&mut self.acl_log),
         );
         *self = CoreMetrics {
-            slow_log,
+            command_logs,
             latency_events,
             acl_log,
             ..CoreMetrics::default()

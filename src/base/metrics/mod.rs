@@ -10,6 +10,7 @@
 //! of `LATENCY` are built in `command/families/latency.rs`.
 
 mod acl_log;
+mod command_log;
 mod commands;
 mod counters;
 mod doctor;
@@ -17,16 +18,17 @@ mod error_replies;
 mod events;
 mod exposition;
 mod histogram;
+mod hot_keys;
 mod info;
 mod iteration;
 mod rate;
 mod sections;
-mod slowlog;
 mod snapshot;
 mod stages;
 mod timing;
 
 pub use acl_log::{AclLog, AclLogEntry};
+pub use command_log::{CommandLogEntry, CommandLogKind};
 pub use commands::{CommandMetrics, CommandStats};
 pub use counters::{CoreMetrics, Counters, ErrorCounts};
 pub use doctor::doctor_report;
@@ -34,10 +36,10 @@ pub use error_replies::{count_error_reply, count_if_error, error_reply_total};
 pub use events::{COMMAND_EVENT, FAST_COMMAND_EVENT, LOG_WRITE_EVENT, LatencyEvent, LatencyEvents};
 pub use exposition::render_prometheus;
 pub use histogram::Histogram;
+pub use hot_keys::{HeavyKeys, heaviest_keys};
 pub use info::{needs_command_stats, render_info};
 pub use iteration::IterationBudget;
 pub use rate::{Rate, Rates};
-pub use slowlog::{SlowLog, SlowLogEntry};
 pub use snapshot::{
     BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, MetricsSnapshot,
     PersistenceInfo, ServerInfo, StatsInfo, redis_mode,

@@ -215,7 +215,7 @@ pub struct StatsInfo {
 }
 
 /// CPU time in seconds.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct CpuInfo {
     pub system_s: f64,
     pub user_s: f64,
@@ -231,4 +231,21 @@ pub struct KeyspaceInfo {
     pub ttl_ms_sum: u128,
     /// Hashes with at least one field that expires.
     pub volatile_hashes: u64,
+}
+
+impl CpuInfo {
+    /// User and system time of the process, in seconds.
+    pub fn of_process() -> CpuInfo {
+        // SAFETY: all zeros is a valid `rusage`, and `getrusage` writes only to that struct.
+        let usage = unsafe {
+            let mut usage: libc::rusage = std::mem::zeroed();
+            libc::getrusage(libc::RUSAGE_SELF, &mut usage);
+            usage
+        };
+        let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
+        CpuInfo {
+            system_s: seconds(usage.ru_stime),
+            user_s: seconds(usage.ru_utime),
+        }
+    }
 }

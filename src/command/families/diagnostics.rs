@@ -212,7 +212,7 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
             "memory|purge",
             2,
             Flags::NONE,
-            "Has no effect, because free memory is released automatically.",
+            "Returns free memory to the operating system now.",
         )
     },
     Spec {

@@ -23,6 +23,7 @@ pub(super) mod cluster;
 pub mod configure;
 pub(super) mod connection;
 pub(super) mod diagnostics;
+pub(super) mod hot_spots;
 pub mod latency;
 pub mod memory;
 pub(super) mod multi;

@@ -156,7 +156,6 @@ const DIFFERENCE_EXAMPLES: &[(&str, &str)] = &[
     ("redis-8", "ZADD z 1 a; ZSCAN z 0 NOSCORES"),
     ("redis-8", "HSETEX h NX FIELDS 1 f v"),
     ("redis-8", "GEOSEARCH g BYPOLYGON 3 0 0 5 0 0 5"),
-    ("redis-8", "SET s 1; INCREX s BYFLOAT 0x10"),
     ("redis-8", "XADD s 1 a 1; XINFO STREAM s"),
     ("redis-8", "XADD s 1 a 1; XCFGSET s IDMP-MAXSIZE 1; XGROUP CREATE s g 0; XINFO STREAM s FULL"),
     ("valkey-9", "XGROUP CREATE s g 0 MKSTREAM ENTRIESREAD 9; XINFO GROUPS s"),

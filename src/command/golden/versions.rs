@@ -124,3 +124,17 @@ fn changing_hash_field_ttls_does_not_revive_an_expired_field_since_version_3() {
         assert_eq!(run(&mut fixture, "HEXISTS h a"), exists, "{line}");
     }
 }
+
+#[test]
+fn hexadecimal_floats_are_accepted_from_cluster_version_3_on() {
+    for line in [
+        "INCRBYFLOAT k 0x10",
+        "HINCRBYFLOAT h f 0x1p4",
+        "ZINCRBY z 0X10 a",
+    ] {
+        let [second, third] = [version::SECOND, version::THIRD]
+            .map(|version| run(&mut Fixture::at_version(version), line));
+        assert_eq!(second, "-ERR value is not a valid float", "{line}");
+        assert_eq!(third.trim_matches(['"', ',']), "16", "{line}");
+    }
+}

@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `Created` | `new` (class `n`), followed by the notification for `Written` |
 //! | `Written` | `name`, in the class of the command's family, such as `l` for list commands |
+//! | | also `overwritten` (class `o`) and `type_changed` (class `c`), if the command replaces whole values |
 //! | `ExpirySet` | `expire` (class `g`) if the command sets the expiry itself; see below |
 //! | `ExpiryRemoved` | `persist` (class `g`) |
 //! | `SecondaryEffect` | the event's own name, in the class of the command's family (`xtrim` when `XADD` trims) |
@@ -93,6 +94,9 @@ impl Event {
 /// A flag in [`EventSet`] that is not an event: record commands for propagation to Redis replicas.
 const PROPAGATE_BIT: u16 = 1 << 15;
 
+/// A flag in [`EventSet`] that is not an event: fill in [`Change::fields`].
+const FIELDS_BIT: u16 = 1 << 14;
+
 /// A set of events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EventSet(u16);
@@ -102,7 +106,10 @@ impl EventSet {
     pub const ALL: EventSet = EventSet(u16::MAX);
     /// Every event except `Missed`, plus the flag that enables propagation to Redis replicas
     /// ([`ChangeSink::propagated`]).
-    pub const CHANGES_AND_PROPAGATION: EventSet = EventSet(EventSet::ALL.0 & !Event::Missed.bit());
+    pub const CHANGES_AND_PROPAGATION: EventSet =
+        EventSet(EventSet::ALL.0 & !Event::Missed.bit() & !FIELDS_BIT);
+    /// No event, but the hash fields of the recorded events.
+    pub const FIELDS: EventSet = EventSet(FIELDS_BIT);
 
     pub const fn from_events(events: &[Event]) -> EventSet {
         let (mut bits, mut index) = (0, 0);
@@ -142,6 +149,22 @@ pub struct Change {
     /// Empty for a database-wide event.
     pub key: Text,
     pub event: Event,
+    /// The key was overwritten with a value of another type.
+    pub has_new_type: bool,
+    /// The hash fields that the event concerns, if the filter has [`EventSet::FIELDS`].
+    pub fields: Vec<Text>,
+}
+
+impl Change {
+    fn new(db: u8, key: Text, event: Event) -> Change {
+        Change {
+            db,
+            key,
+            event,
+            has_new_type: false,
+            fields: Vec::new(),
+        }
+    }
 }
 
 /// The changes since the sink was last drained.
@@ -200,12 +223,27 @@ impl ChangeSink {
 
     /// Records key misses. They are inserted before the changes that the command has already recorded.
     pub fn record_misses(&mut self, db: u8, keys: Vec<Text>) {
-        let missed = keys.into_iter().map(|key| Change {
-            db,
-            key,
-            event: Event::Missed,
-        });
+        let missed = keys
+            .into_iter()
+            .map(|key| Change::new(db, key, Event::Missed));
         self.changes.splice(..0, missed);
+    }
+
+    #[inline]
+    pub fn wants_fields(&self) -> bool {
+        self.filter.0 & FIELDS_BIT != 0
+    }
+
+    /// Names the hash fields that the event just recorded for `key` concerns.
+    #[inline]
+    pub fn record_fields<'f>(&mut self, key: &[u8], fields: impl IntoIterator<Item = &'f [u8]>) {
+        if self.wants_fields()
+            && let Some(change) = self.changes.last_mut().filter(|change| change.key == *key)
+        {
+            change
+                .fields
+                .extend(fields.into_iter().map(Text::from_bytes));
+        }
     }
 
     /// Records a key event if the filter includes it.
@@ -218,12 +256,21 @@ impl ChangeSink {
 
     /// Records an overwrite. An expired key is reported as expired, then created.
     #[inline]
-    pub(super) fn record_overwrite(&mut self, db: u8, key: &[u8], was_expired: bool) {
+    pub(super) fn record_overwrite(
+        &mut self,
+        db: u8,
+        key: &[u8],
+        was_expired: bool,
+        has_new_type: bool,
+    ) {
         if was_expired {
             self.record(Event::Expired, db, key);
             self.record(Event::Created, db, key);
-        } else {
-            self.record(Event::Written, db, key);
+        } else if self.wants(Event::Written) {
+            self.push(Event::Written, db, key);
+            if let Some(change) = self.changes.last_mut() {
+                change.has_new_type |= has_new_type;
+            }
         }
     }
 
@@ -241,7 +288,7 @@ impl ChangeSink {
             });
         if !is_repeat {
             let key = Text::from_bytes(key);
-            self.changes.push(Change { db, key, event });
+            self.changes.push(Change::new(db, key, event));
         }
     }
 }

@@ -180,11 +180,14 @@ impl<'g> WriteHandle<'g> {
         let before_ms = entry.view().expires_at_ms();
         let is_volatile = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
         let was_volatile_hash = is_volatile_hash(entry.view());
+        let has_new_type = self.sink.wants(Event::Written)
+            && entry.view().value().type_name() != value.type_name();
         let delta_bytes = entry.modify(|entry| entry.set(value, expires_at_ms));
         self.database.volatile_hashes += usize::from(is_volatile);
         self.database.volatile_hashes -= usize::from(was_volatile_hash);
         let was_expired = before_ms != 0 && before_ms <= self.now_ms;
-        self.sink.record_overwrite(self.db, key, was_expired);
+        self.sink
+            .record_overwrite(self.db, key, was_expired, has_new_type);
         if expires_at_ms != 0 {
             self.sink.record(Event::ExpirySet, self.db, key);
         }
@@ -208,12 +211,14 @@ impl<'g> WriteHandle<'g> {
         };
         let before_ms = entry.view().expires_at_ms();
         let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.view());
+        let has_new_type = self.sink.wants(Event::Written) && entry.view().string().is_none();
         let delta_bytes = entry.modify(|entry| entry.set_string(bytes));
         if was_volatile_hash {
             self.database.volatile_hashes -= 1;
         }
         let was_expired = before_ms != 0 && before_ms <= self.now_ms;
-        self.sink.record_overwrite(self.db, key, was_expired);
+        self.sink
+            .record_overwrite(self.db, key, was_expired, has_new_type);
         self.database.add_heap_bytes(delta_bytes);
         if before_ms != 0 {
             self.database.update_expiry(hash, before_ms, 0);

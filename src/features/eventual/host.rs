@@ -11,7 +11,7 @@ use crate::client::{DirectCommands, Request};
 use crate::command::session::Session;
 use crate::command::{Combine, Listener, Rng, Spec, combine_replies};
 use crate::data::keyspace::Change;
-use crate::net::resp::{Args, Reply};
+use crate::net::resp::{Args, CommandCost, Reply};
 use crate::rt::mesh::Outbox;
 use crate::shard::Caller;
 
@@ -28,7 +28,7 @@ pub trait Host: Listener + Outbox<Message> {
     /// Reports key changes that no local command made: those from expiry, eviction or merging a peer's records.
     fn notify_changes(&mut self, changes: &[Change]);
 
-    /// Records a command in the command statistics. Returns its duration in microseconds, if it was timed.
+    /// Records a command in the command statistics. Returns its duration in nanoseconds, if it was timed.
     fn record_command(
         &mut self,
         spec: &Spec,
@@ -38,11 +38,17 @@ pub trait Host: Listener + Outbox<Message> {
         error: Option<&str>,
     ) -> Option<u64>;
 
-    /// Adds a command to the slow log if its duration `us` reaches the threshold. The client is connected to this core.
-    fn log_slow(&mut self, request: Request<'_>, us: Option<u64>, session: &Session);
+    /// Reports a command's cost to the command logs and `HOTKEYS`. The client is connected to this core.
+    fn record_cost(&mut self, request: Request<'_>, cost: CommandCost, session: &Session);
 
-    /// Like [`Host::log_slow`], for a client that is connected to another core.
-    fn log_slow_remote(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
+    /// Like [`Host::record_cost`], for a client that is connected to another core.
+    fn record_remote_cost(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        cost: CommandCost,
+        caller: &Caller,
+    );
 
     /// Sends `requests` to their cores and lets `join` combine their responses with this core's (`local`). `to` is the
     /// client id and reply sequence number that the combined reply is for.

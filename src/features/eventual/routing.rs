@@ -9,7 +9,7 @@ use crate::client::{
 use crate::command::{
     Combine, Route, Spec, built_in_command, by_id, mutation, shard_for_cursor, user_or_deny_all,
 };
-use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_int};
+use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, Span, parse_int};
 use crate::shard::Caller;
 
 use super::databases::EventualRunner;
@@ -68,8 +68,11 @@ impl<H: Host> EventualRunner<'_, H> {
                     TargetCores::PerKey(cores) => self.scatter_by_key(client, request, cores),
                     _ => self.scatter_to_all(client, request),
                 };
-                let duration_us = timing.end().map(|(ns, _)| ns / 1000);
-                self.host.log_slow(request, duration_us, &client.session);
+                let cost = CommandCost {
+                    elapsed_ns: timing.end().map(|(ns, _)| ns),
+                    reply_bytes: 0,
+                };
+                self.host.record_cost(request, cost, &client.session);
                 scattered?;
             }
         }
@@ -136,17 +139,26 @@ impl<H: Host> EventualRunner<'_, H> {
             return;
         };
         let (timing, mut error) = (self.host.start_nested(spec, args), None);
+        let mut reply_bytes = 0;
         self.host.set_caller(&caller);
         replica.run(command, self.catalog, &mut self.host, |_, reply| {
             if let Reply::Error(message) = reply {
                 error = Some(message.0.clone());
             }
+            reply_bytes = reply.encoded_bytes();
             client.reply(reply);
         });
-        let duration_us = self
+        let elapsed_ns = self
             .host
             .record_command(spec, args, &caller, timing, error.as_deref());
-        self.host.log_slow(request, duration_us, &client.session);
+        self.host.record_cost(
+            request,
+            CommandCost {
+                elapsed_ns,
+                reply_bytes,
+            },
+            &client.session,
+        );
     }
 
     /// Queues a command for another core.
@@ -248,9 +260,19 @@ impl<H: Host> EventualRunner<'_, H> {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
-        let duration_us = self.host.record_command(spec, args, caller, timing, error);
-        self.host
-            .log_slow_remote(spec, args, duration_us.filter(|_| is_single_shard), caller);
+        let elapsed_ns = self.host.record_command(spec, args, caller, timing, error);
+        if is_single_shard {
+            let reply_bytes = result.encoded_bytes();
+            self.host.record_remote_cost(
+                spec,
+                args,
+                CommandCost {
+                    elapsed_ns,
+                    reply_bytes,
+                },
+                caller,
+            );
+        }
         result
     }
 

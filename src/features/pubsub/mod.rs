@@ -34,6 +34,7 @@ mod publish_batch;
 mod pushes;
 mod relay;
 mod script_counts;
+mod subkeys;
 mod subscriber_filter;
 mod subscriptions;
 

@@ -13,7 +13,7 @@ use crate::data::keyspace::{Change, Event, EventSet};
 use crate::data::value::Text;
 use crate::net::resp::Args;
 
-use super::PubSub;
+use super::{PubSub, subkeys};
 
 /// Events that are recorded even with notifications off, because the statistics count them.
 const STATISTICS_EVENTS: EventSet = EventSet::from_events(&[Event::Expired, Event::Evicted]);
@@ -127,7 +127,11 @@ pub(super) struct NotificationSettings {
 impl NotificationSettings {
     /// Enables these event classes.
     pub fn new(classes: KeyspaceEvents) -> NotificationSettings {
-        let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
+        let has_subkeys = subkeys::CHANNEL_CLASSES
+            .iter()
+            .any(|class| classes.has(*class));
+        let is_on =
+            has_subkeys || classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
         let events = match (is_on, classes.has(EventClass::Miss)) {
             (false, _) => STATISTICS_EVENTS,
             (true, false) => NOTIFIED_EVENTS,
@@ -135,7 +139,11 @@ impl NotificationSettings {
         };
         NotificationSettings {
             classes,
-            events,
+            events: if has_subkeys {
+                events.union(EventSet::FIELDS)
+            } else {
+                events
+            },
             is_on,
         }
     }
@@ -167,8 +175,14 @@ impl PubSub {
     /// Notifies this node's subscribers of what a command changed.
     pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
         if self.notifications.is_on {
-            for (class, name, db, key) in redis_events(spec, args, changes) {
-                self.publish_event(class, name, db, &key.as_bytes());
+            for (class, name, change) in redis_events(spec, args, changes) {
+                self.publish_event(class, name, change.db, &change.key.as_bytes());
+                let classes = self.notifications.classes;
+                if class == EventClass::Hash && classes.has(class) && !change.fields.is_empty() {
+                    subkeys::for_each_message(classes, name, change, |channel, message| {
+                        self.publish_local(channel, message);
+                    });
+                }
             }
         }
     }
@@ -197,12 +211,12 @@ impl PubSub {
     }
 }
 
-/// A Redis keyspace event: class, name, database and key.
-type RedisEvent<'c> = (EventClass, &'static str, u8, &'c Text);
+/// A Redis keyspace event: class, name, and the change that it reports.
+type RedisEvent<'c> = (EventClass, &'static str, &'c Change);
 
 /// Calls `each` for every record that a command adds to the change feed, with the event name, the database, and the key
-/// (`None` if all keys are affected). Skips `new` and `keymiss` events. A change for which Redis has no event is named
-/// after its command.
+/// (`None` if all keys are affected). Skips `new`, `keymiss`, `overwritten` and `type_changed`. A change for which Redis
+/// has no event is named after its command.
 pub fn for_each_change_feed_record(
     spec: &Spec,
     args: Args<'_>,
@@ -210,15 +224,21 @@ pub fn for_each_change_feed_record(
     mut each: impl FnMut(&str, u8, Option<&[u8]>),
 ) {
     let events = redis_events(spec, args, changes);
-    let is_change =
-        |event: &&RedisEvent<'_>| !matches!(event.0, EventClass::New | EventClass::Miss);
-    for (_, name, db, key) in events.iter().filter(is_change) {
-        each(name, *db, Some(&key.as_bytes()));
+    let is_change = |event: &&RedisEvent<'_>| {
+        !matches!(
+            event.0,
+            EventClass::New | EventClass::Miss | EventClass::Overwritten | EventClass::TypeChanged
+        )
+    };
+    for (_, name, change) in events.iter().filter(is_change) {
+        each(name, change.db, Some(&change.key.as_bytes()));
     }
     // Only `COMMANDS_WITHOUT_WRITE_EVENT` make changes that have no Redis event.
     let is_silent = COMMANDS_WITHOUT_WRITE_EVENT.contains(&spec.name);
     let silent = events.iter().filter(|_| is_silent);
-    let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
+    let is_change: HashSet<_> = silent
+        .map(|event| (event.2.db, event.2.key.as_bytes()))
+        .collect();
     for change in changes {
         match change.event {
             Event::Flushed => each("flushdb", change.db, None),
@@ -248,8 +268,8 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
     for change in changes {
         let is_reported = events
             .last()
-            .is_some_and(|last| (last.1, last.3) == (name, &change.key));
-        let mut add = |class, name| events.push((class, name, change.db, &change.key));
+            .is_some_and(|last| (last.1, &last.2.key) == (name, &change.key));
+        let mut add = |class, name| events.push((class, name, change));
         match change.event {
             Event::Written if COMMANDS_WITHOUT_WRITE_EVENT.contains(&spec.name) => {}
             Event::SecondaryEffect("hexpired") => add(EventClass::Hash, "hexpired"),
@@ -261,12 +281,19 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
                     add(EventClass::New, "new");
                 }
                 let is_source = spec.name == "smove" && affects_key_arg(change, args, 1);
-                add(class, if is_source { "srem" } else { name });
+                let own = (class, if is_source { "srem" } else { name }, change);
+                match is_new {
+                    true => events.extend([own].into_iter().chain(overwrite_events(change))),
+                    false if replaces_values(spec) => {
+                        events.extend(overwrite_events(change).chain([own]))
+                    }
+                    false => events.push(own),
+                }
             }
             Event::ExpirySet if !sets_expiry => {}
             // For `MSETEX`, Redis emits each key's `expire` event before its `set` event.
             Event::ExpirySet if spec.name == "msetex" => {
-                let expire = (EventClass::Generic, "expire", change.db, &change.key);
+                let expire = (EventClass::Generic, "expire", change);
                 events.insert(events.len().saturating_sub(1), expire);
             }
             Event::ExpirySet => add(EventClass::Generic, "expire"),
@@ -283,6 +310,38 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
     events
 }
 
+/// Whether a command, other than `COPY`, `RESTORE` and `RENAME`, replaces the whole value of each key that it writes.
+fn replaces_values(spec: &Spec) -> bool {
+    spec.name.ends_with("store")
+        || matches!(
+            spec.name,
+            "set"
+                | "setex"
+                | "psetex"
+                | "getset"
+                | "mset"
+                | "msetex"
+                | "bitop"
+                | "sort"
+                | "georadius"
+                | "georadiusbymember"
+        )
+}
+
+/// The events for a change that replaced a whole value, if the key existed.
+fn overwrite_events(change: &Change) -> impl Iterator<Item = RedisEvent<'_>> {
+    let overwritten = (EventClass::Overwritten, "overwritten", change);
+    let type_changed = (EventClass::TypeChanged, "type_changed", change);
+    let events = [
+        Some(overwritten),
+        change.has_new_type.then_some(type_changed),
+    ];
+    events
+        .into_iter()
+        .flatten()
+        .filter(|_| change.event == Event::Written)
+}
+
 /// The event for an expiry, eviction or miss, whose name does not depend on the command.
 fn command_independent_event(change: &Change) -> Option<RedisEvent<'_>> {
     let (class, name) = match change.event {
@@ -291,7 +350,7 @@ fn command_independent_event(change: &Change) -> Option<RedisEvent<'_>> {
         Event::Missed => (EventClass::Miss, "keymiss"),
         _ => return None,
     };
-    Some((class, name, change.db, &change.key))
+    Some((class, name, change))
 }
 
 /// Whether the change affects the key in argument `index`.
@@ -309,12 +368,12 @@ fn key_move_events<'c>(
     from: &'static str,
     to: &'static str,
 ) -> Vec<RedisEvent<'c>> {
-    let generic = |name, change: &'c Change| (EventClass::Generic, name, change.db, &change.key);
+    let generic = |name, change: &'c Change| (EventClass::Generic, name, change);
     let destination = changes
         .iter()
         .find(|change| matches!(change.event, Event::Created | Event::Written));
     let source = changes.iter().find(|change| change.event == Event::Removed);
-    let new = destination.map(|change| (EventClass::New, "new", change.db, &change.key));
+    let new = destination.map(|change| (EventClass::New, "new", change));
     let others = changes
         .iter()
         .filter_map(command_independent_event)
@@ -322,6 +381,7 @@ fn key_move_events<'c>(
     others
         .chain(source.map(|change| generic(from, change)))
         .chain(destination.map(|change| generic(to, change)))
+        .chain(destination.into_iter().flat_map(overwrite_events))
         .collect()
 }
 
@@ -343,15 +403,15 @@ fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> V
         let mut filled = changes.iter().filter(is_filled);
         if let Some(change) = filled.find(|change| affects_key_arg(change, args, index)) {
             if change.event == Event::Created {
-                events.push((EventClass::New, "new", change.db, &change.key));
+                events.push((EventClass::New, "new", change));
             }
-            events.push((EventClass::List, name, change.db, &change.key));
+            events.push((EventClass::List, name, change));
         }
     }
     let removed = changes
         .iter()
         .filter(|change| change.event == Event::Removed);
-    events.extend(removed.map(|change| (EventClass::Generic, "del", change.db, &change.key)));
+    events.extend(removed.map(|change| (EventClass::Generic, "del", change)));
     events
 }
 

@@ -80,7 +80,10 @@ fn quorate_events(fixture: &Fixture, words: &[String]) -> Vec<String> {
         };
         let events = redis_events(spec, args, &fixture.changes).into_iter();
         let events = events.filter(|(class, ..)| *class != EventClass::Expired);
-        let formatted = events.map(|(_, name, db, key)| {
+        let is_overwrite =
+            |class| matches!(class, EventClass::Overwritten | EventClass::TypeChanged);
+        let events = events.filter(|(class, ..)| !is_overwrite(*class));
+        let formatted = events.map(|(_, name, Change { db, key, .. })| {
             format!("{name} {db}:{}", String::from_utf8_lossy(&key.as_bytes()))
         });
         formatted.collect()
@@ -92,13 +95,16 @@ fn commands_emit_the_expected_event_names_and_classes() {
     let mut fixture = Fixture::new();
     for (line, expected) in [
         ("SET a 1 EX 100", "new:n set:$ expire:g"),
-        ("SET a 1 KEEPTTL", "set:$"),
-        ("SET a keepttl EX 100", "set:$ expire:g"),
+        ("SET a 1 KEEPTTL", "overwritten:o set:$"),
+        ("SET a keepttl EX 100", "overwritten:o set:$ expire:g"),
         (
             "MSETEX 2 a 1 m 2 EX 100",
-            "expire:g set:$ new:n expire:g set:$",
+            "overwritten:o expire:g set:$ new:n expire:g set:$",
         ),
-        ("MSETEX 2 a 1 m 2 KEEPTTL", "set:$ set:$"),
+        (
+            "MSETEX 2 a 1 m 2 KEEPTTL",
+            "overwritten:o set:$ overwritten:o set:$",
+        ),
         ("INCREX m PERSIST", "incrby:$ persist:g"),
         ("INCREX m BYFLOAT 1 EX 100", "incrbyfloat:$ expire:g"),
         ("INCREX m UBOUND 0 EX 100", ""),

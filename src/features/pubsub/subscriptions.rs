@@ -7,6 +7,7 @@ use std::time::Instant;
 use indexmap::IndexSet;
 
 use crate::base::glob::{self, PatternError};
+use crate::base::shrink::ShrinkIfSparse;
 use crate::base::slot::slot_of;
 use crate::command::subscriber_counts::SubscriberCountKind;
 
@@ -53,7 +54,8 @@ fn may_match_keyspace_notifications(kind: SubscriptionKind, name: &[u8]) -> bool
     let matches = |prefix: &[u8]| {
         name.starts_with(prefix) || wildcard.is_some_and(|at| prefix.starts_with(&name[..at]))
     };
-    kind != SubscriptionKind::ShardChannel && (matches(b"__keyspace@") || matches(b"__keyevent@"))
+    kind != SubscriptionKind::ShardChannel
+        && (matches(b"__keyspace@") || matches(b"__keyevent@") || matches(b"__subkey"))
 }
 
 impl Subscriptions {
@@ -122,6 +124,7 @@ impl Subscriptions {
             return false;
         };
         let was_subscribed = subscribed[kind as usize].swap_remove(name);
+        subscribed[kind as usize].shrink_if_sparse();
         if subscribed.iter().all(IndexSet::is_empty) {
             self.names_by_client.remove(&id);
             self.subscribed_at.remove(&id);
@@ -143,8 +146,10 @@ impl Subscriptions {
         let exact = self.channel_map_mut(kind);
         if let Some(subscribers) = exact.get_mut(name) {
             subscribers.swap_remove(&id);
+            subscribers.shrink_if_sparse();
             if subscribers.is_empty() {
                 exact.remove(name);
+                exact.shrink_if_sparse();
                 self.filter.remove_channel(slot_of(name));
             }
         }
@@ -155,6 +160,8 @@ impl Subscriptions {
         self.subscribed_at.remove(&id);
         self.pending_removal
             .extend(self.names_by_client.remove(&id).map(|names| (id, names)));
+        self.names_by_client.shrink_if_sparse();
+        self.subscribed_at.shrink_if_sparse();
     }
 
     /// Removes up to `names_max` subscriptions of closed connections. Returns whether more remain.

@@ -15,6 +15,7 @@ mod number;
 pub mod owned;
 mod parse;
 mod reply;
+mod size;
 mod translate;
 
 pub use args::{Args, OwnedArgs, Span};
@@ -27,4 +28,5 @@ pub use hex_float::HexFloat;
 pub use number::{format_double, parse_double, parse_int};
 pub use parse::{Token, parse, parse_first_line, reply_len};
 pub use reply::{Error, Reply};
+pub use size::{CommandCost, request_bytes, request_bytes_bound};
 pub use translate::translate;

@@ -10,11 +10,12 @@ use crate::command::{ChangeOrigin, Fanout, Listener, Spec, built_in_command};
 use crate::data::keyspace::{Change, EventSet};
 use crate::features::eventual::{self, Host, ResponseJoin, no_args};
 use crate::features::tracking::ClientRef;
-use crate::net::resp::{Args, Reply};
+use crate::net::resp::{Args, CommandCost, Reply};
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::rt::mesh::Outbox;
 use crate::shard::{Caller, Shard};
 
+use super::command_log::Sender;
 use super::outbox::Outboxes;
 use super::scatter_gather::{Continuation, CoreRequest, CoreResponse, ScatterGather};
 
@@ -51,20 +52,32 @@ impl Listener for EventualHost<'_> {
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         self.metrics
-            .start_timing(self.outbox.is_known_to_be_fast(spec, args))
+            .start_timing(self.outbox.costs.is_known_to_be_fast(spec, args))
     }
 
     fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
-        let error = match reply {
-            Reply::Error(error) => Some(&*error.0),
-            _ => None,
+        let cost = CommandCost {
+            elapsed_ns: self
+                .metrics
+                .record_call(spec.id, timing, matches!(reply, Reply::Error(_))),
+            reply_bytes: reply.encoded_bytes(),
         };
-        let elapsed_us = self.metrics.record_call(spec.id, timing, error.is_some());
-        if let Some(elapsed_us) =
-            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
-        {
+        self.record_cost_if_notable(spec, args, cost, Sender::Local(None));
+    }
+}
+
+impl EventualHost<'_> {
+    #[inline]
+    fn record_cost_if_notable(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        cost: CommandCost,
+        sender: Sender<'_>,
+    ) {
+        if self.outbox.costs.is_notable(args, cost) {
             self.outbox
-                .record_slow(self.metrics, spec, args, elapsed_us, None);
+                .record_cost(self.metrics, (spec, args), cost, sender);
         }
     }
 }
@@ -107,34 +120,28 @@ impl Host for EventualHost<'_> {
     }
 
     #[inline]
-    fn log_slow(&mut self, request: Request<'_>, elapsed_us: Option<u64>, session: &Session) {
-        if let Some(elapsed_us) =
-            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
-        {
-            self.outbox.record_slow(
-                self.metrics,
-                request.spec,
-                request.args,
-                elapsed_us,
-                Some(session),
-            );
-        }
+    fn record_cost(&mut self, request: Request<'_>, cost: CommandCost, session: &Session) {
+        self.record_cost_if_notable(
+            request.spec,
+            request.args,
+            cost,
+            Sender::Local(Some(session)),
+        );
     }
 
-    fn log_slow_remote(
+    fn record_remote_cost(
         &mut self,
         spec: &Spec,
         args: Args<'_>,
-        elapsed_us: Option<u64>,
+        cost: CommandCost,
         caller: &Caller,
     ) {
-        if let Some(elapsed_us) =
-            elapsed_us.filter(|elapsed_us| *elapsed_us >= self.outbox.slow_threshold_us)
-        {
-            let client = (caller.origin(), caller.client);
-            self.outbox
-                .record_slow_on_client_core(self.metrics, (spec, args), elapsed_us, client);
-        }
+        self.record_cost_if_notable(
+            spec,
+            args,
+            cost,
+            Sender::Core(caller.origin(), caller.client),
+        );
     }
 
     fn scatter(

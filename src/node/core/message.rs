@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::error::Unavailable;
-use crate::base::metrics::SlowLogEntry;
+use crate::base::metrics::CommandLogEntry;
 use crate::catalog::Catalog;
 use crate::client::{DirectCommands, WaitHandle};
 use crate::data::acl::User;
@@ -74,7 +74,7 @@ pub enum Message {
     Request(u64, Box<CoreRequest>),
     Response(u64, Box<CoreResponse>),
     /// A slow log entry for one of the receiver's connections.
-    SlowLog(u64, Box<SlowLogEntry>),
+    CommandLog(u64, Box<CommandLogEntry>),
     /// Lines for the receiver's `MONITOR` clients.
     MonitorLines(Vec<u8>),
     /// A message between two shards, such as a step of a multi-shard command.

@@ -5,10 +5,12 @@
 pub mod admission;
 pub mod auth_throttle;
 pub mod busy_core;
+pub mod command_log;
 pub mod engine;
 pub mod event;
 pub mod eventual_host;
 mod expiry;
+pub mod hot_keys;
 pub mod message;
 pub mod monitors;
 pub mod oom;

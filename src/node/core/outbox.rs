@@ -3,23 +3,18 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
-use crate::base::metrics::{
-    AclLogEntry, COMMAND_EVENT, CoreMetrics, Counters, FAST_COMMAND_EVENT, SlowLogEntry, Timing,
-    short_request_bytes_max,
-};
+use crate::base::metrics::{AclLogEntry, CoreMetrics, Counters, Timing};
 use crate::base::slot::SlotRange;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
-use crate::command::session::Session;
 use crate::command::{
-    ChangeOrigin, EXEC_ID, Fanout, Flags, Listener, LongScript, PermissionDenial, Spec, custom,
-    mutation, secret,
+    ChangeOrigin, Fanout, Flags, Listener, LongScript, PermissionDenial, Spec, mutation,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
@@ -27,7 +22,7 @@ use crate::data::value::Digest;
 use crate::features::changes::ChangeBuffer;
 use crate::features::pubsub::{PubSub, for_each_change_feed_record};
 use crate::features::tracking::{self, ClientRef, Tracking};
-use crate::net::resp::{Args, Error, Reply, encode_bulk};
+use crate::net::resp::{Args, CommandCost, Error, Reply, encode_bulk, request_bytes_bound};
 use crate::node::cluster::digests::DigestSample;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
@@ -35,6 +30,7 @@ use crate::rt::mesh::{Mesh, Outbox};
 use crate::shard::{Caller, Delivery, ForwardedCommand, Host, ShardMessage, WaiterId};
 
 use super::busy_core::CoreScripts;
+use super::command_log::{CostObservers, Sender};
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;
 use super::pop_tracker::PopTracker;
@@ -56,13 +52,7 @@ pub(in crate::node) struct Outboxes {
     /// For each core, the read commands to send to its shard.
     pub reads: Vec<DirectCommands>,
     replies: Vec<Replies>,
-    /// The lower of the thresholds of the slow log and the latency monitor.
-    pub slow_threshold_us: u64,
-    slowlog_us_min: u64,
-    slowlog_len_max: usize,
-    slowlog_entry_limits: (usize, usize),
-    next_slowlog_id: Arc<AtomicU64>,
-    latency_us_min: u64,
+    pub costs: CostObservers,
     acl_log_len_max: usize,
     next_acl_log_id: Arc<AtomicU64>,
     pub pubsub: PubSub,
@@ -102,12 +92,7 @@ impl Outboxes {
                 .map(|_| DirectCommands::default())
                 .collect(),
             replies: (0..layout.cores).map(|_| Replies::default()).collect(),
-            slow_threshold_us: 0,
-            slowlog_us_min: 0,
-            slowlog_len_max: 0,
-            slowlog_entry_limits: config.slowlog_entry_max(),
-            next_slowlog_id: shared.next_slowlog_id,
-            latency_us_min: 0,
+            costs: CostObservers::new(shared.next_command_log_ids),
             acl_log_len_max: 0,
             next_acl_log_id: shared.next_acl_log_id,
             pubsub: PubSub::new(
@@ -143,22 +128,10 @@ impl Outboxes {
         }
     }
 
-    /// Whether a request is certain to finish below the slow log's threshold.
-    #[inline]
-    pub fn is_known_to_be_fast(&self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.is_cheap(args, short_request_bytes_max(self.slow_threshold_us))
-    }
-
-    /// Applies `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold`, `acllog-max-len`,
-    /// `notify-keyspace-events` and `tracking-table-max-keys`.
+    /// Applies the settings of the features that observe commands.
     pub fn configure(&mut self, config: &Config) {
-        self.slowlog_us_min = config.slowlog_us_min().unwrap_or(u64::MAX);
-        self.slowlog_len_max = config.slowlog_len_max();
-        self.slowlog_entry_limits = config.slowlog_entry_max();
-        let latency_ms_min = config.latency_ms_min().unwrap_or(u64::MAX);
-        self.latency_us_min = latency_ms_min.saturating_mul(1000);
+        self.costs.configure(config);
         self.acl_log_len_max = config.acl_log_len_max();
-        self.slow_threshold_us = self.slowlog_us_min.min(self.latency_us_min);
         self.scripts.configure(config);
         self.pubsub.configure(config);
         self.tracking.set_keys_max(config.tracked_keys_max());
@@ -202,103 +175,9 @@ impl Outboxes {
         metrics.record_denial(refusal, &self.next_acl_log_id, self.acl_log_len_max);
     }
 
-    /// Whether `MONITOR` or the slow log needs every command that a script calls.
+    /// Whether `MONITOR`, the slow log or `HOTKEYS` needs every command that a script calls.
     pub fn observes_script_calls(&self) -> bool {
-        self.monitors.is_active || self.slowlog_us_min == 0
-    }
-
-    /// Records a local connection's command in the slow log and the latency monitor, if it reached their thresholds.
-    #[cold]
-    pub fn record_slow(
-        &self,
-        metrics: &mut CoreMetrics,
-        spec: &Spec,
-        args: Args<'_>,
-        elapsed_us: u64,
-        session: Option<&Session>,
-    ) {
-        if let Some(entry) =
-            self.record_latency_and_build_slow_entry(metrics, spec, args, elapsed_us)
-        {
-            self.push_slow_entry(metrics, entry, session);
-        }
-    }
-
-    /// Like `record_slow`, but the connection may belong to any core. The slow log entry is sent to that core, which
-    /// knows the client's address and keeps that client's entries in order.
-    #[cold]
-    pub fn record_slow_on_client_core(
-        &mut self,
-        metrics: &mut CoreMetrics,
-        (spec, args): (&Spec, Args<'_>),
-        elapsed_us: u64,
-        (core, client): (usize, u64),
-    ) {
-        match self.record_latency_and_build_slow_entry(metrics, spec, args, elapsed_us) {
-            Some(entry) if core < self.layout.cores => {
-                self.send(core, Message::SlowLog(client, entry.into()));
-            }
-            Some(entry) => self.push_slow_entry(metrics, entry, None),
-            None => {}
-        }
-    }
-
-    /// Records a command in the latency monitor and builds its slow log entry. Internal commands get none. Nor do
-    /// wrappers such as `EXEC`, whose inner commands are logged individually.
-    fn record_latency_and_build_slow_entry(
-        &self,
-        metrics: &mut CoreMetrics,
-        spec: &Spec,
-        args: Args<'_>,
-        elapsed_us: u64,
-    ) -> Option<SlowLogEntry> {
-        if spec.id == EXEC_ID || spec.name == "with" {
-            return None;
-        }
-        let time_s = clock::now_ms() / 1000;
-        if elapsed_us >= self.latency_us_min {
-            let event = match spec.flags.has(Flags::FAST) {
-                true => FAST_COMMAND_EVENT,
-                false => COMMAND_EVENT,
-            };
-            metrics
-                .latency_events
-                .record(event, time_s, elapsed_us / 1000);
-        }
-        let (spec, args) = custom::resolve_placeholder(spec, args);
-        let is_skipped = spec.flags.has(Flags::SKIP_SLOWLOG) || spec.name.starts_with("__");
-        if elapsed_us < self.slowlog_us_min || is_skipped {
-            return None;
-        }
-        let name = spec.name.split('|').next().unwrap_or_default().as_bytes();
-        let typed = mutation::typed_name(spec.name, args);
-        let word = |index| match index {
-            0 => &typed,
-            _ => secret::redacted_arg(name, args, index),
-        };
-        Some(SlowLogEntry {
-            id: 0,
-            time_s,
-            duration_us: elapsed_us,
-            arguments: SlowLogEntry::truncate_args(args.len(), self.slowlog_entry_limits, word),
-            client_address: String::new(),
-            client_name: Vec::new(),
-        })
-    }
-
-    /// Adds an entry to this core's slow log.
-    pub fn push_slow_entry(
-        &self,
-        metrics: &mut CoreMetrics,
-        mut entry: SlowLogEntry,
-        session: Option<&Session>,
-    ) {
-        if let Some(session) = session {
-            (entry.client_address, entry.client_name) =
-                (session.address.clone(), session.name.clone());
-        }
-        entry.id = self.next_slowlog_id.fetch_add(1, Ordering::Relaxed);
-        metrics.slow_log.push(entry, self.slowlog_len_max);
+        self.monitors.is_active || self.costs.observes_every_command()
     }
 
     /// Sends keyspace notifications and invalidations for the changes made by a command of `client`.
@@ -673,7 +552,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     #[inline]
     fn start_timing(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         self.metrics
-            .start_timing(self.outbox.is_known_to_be_fast(spec, args))
+            .start_timing(self.outbox.costs.is_known_to_be_fast(spec, args))
     }
 
     #[inline]
@@ -691,11 +570,12 @@ impl<C: Clients> Host for ShardHost<'_, C> {
                 .tracking
                 .on_command(spec, args, caller, &mut self.outbox.mailbox);
         }
-        let elapsed_us = self.metrics.record_call(spec.id, timing, has_failed);
-        if let (Some(elapsed_us), Some(caller)) = (elapsed_us, caller)
-            && elapsed_us >= self.outbox.slow_threshold_us
-        {
-            self.record_slow(spec, args, caller, elapsed_us);
+        let cost = CommandCost {
+            elapsed_ns: self.metrics.record_call(spec.id, timing, has_failed),
+            reply_bytes: reply.encoded_bytes(),
+        };
+        if self.outbox.costs.is_notable(args, cost) {
+            self.record_cost(spec, args, caller, cost);
         }
     }
 
@@ -723,16 +603,18 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         spec: &Spec,
         bytes: &[u8],
         caller: Option<&Caller>,
-        ns: u64,
+        cost: CommandCost,
     ) {
-        self.metrics.record_multi_shard_call(spec.id, ns);
-        if let Some(caller) = caller.filter(|_| ns / 1000 >= self.outbox.slow_threshold_us) {
-            let mut spans = Vec::new();
-            if let Some(args) = mutation::parse_header(bytes)
-                .and_then(|header| mutation::parse_args(bytes, header, &mut spans))
-            {
-                self.record_slow(spec, args, caller, ns / 1000);
-            }
+        self.metrics
+            .record_multi_shard_call(spec.id, cost.elapsed_ns.unwrap_or(0));
+        let is_notable = |header: &mutation::MutationHeader| {
+            let size = request_bytes_bound(header.length, header.argument_count as usize);
+            self.outbox.costs.is_notable_with_size(size, cost)
+        };
+        if let Some(header) = mutation::parse_header(bytes).filter(is_notable)
+            && let Some(args) = mutation::parse_args(bytes, header, &mut Vec::new())
+        {
+            self.record_cost(spec, args, caller, cost);
         }
     }
 
@@ -744,22 +626,25 @@ impl<C: Clients> Host for ShardHost<'_, C> {
 
 impl<C: Clients> ShardHost<'_, C> {
     #[cold]
-    fn record_slow(&mut self, spec: &Spec, args: Args<'_>, caller: &Caller, elapsed_us: u64) {
-        if caller.is_shadow() {
-            return;
-        }
-        if caller.origin() != self.outbox.core {
-            let client = (caller.origin(), caller.client);
-            return self.outbox.record_slow_on_client_core(
-                self.metrics,
-                (spec, args),
-                elapsed_us,
-                client,
-            );
-        }
-        let client = self.clients.client(caller.client);
-        let session = client.map(|client| &client.session);
+    fn record_cost(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        caller: Option<&Caller>,
+        cost: CommandCost,
+    ) {
+        let sender = match caller.filter(|caller| !caller.is_shadow()) {
+            None => Sender::OtherNode,
+            Some(caller) if caller.origin() != self.outbox.core => {
+                Sender::Core(caller.origin(), caller.client)
+            }
+            Some(caller) => Sender::Local(
+                self.clients
+                    .client(caller.client)
+                    .map(|client| &client.session),
+            ),
+        };
         self.outbox
-            .record_slow(self.metrics, spec, args, elapsed_us, session);
+            .record_cost(self.metrics, (spec, args), cost, sender);
     }
 }

@@ -8,9 +8,10 @@ use std::rc::Rc;
 
 use crate::base::config::Name;
 use crate::base::metrics::{
-    AclLogEntry, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, SlowLogEntry,
+    AclLogEntry, CommandLogEntry, CommandLogKind, CoreMetrics, Histogram, KeyspaceInfo,
+    PersistenceInfo,
 };
-use crate::client::SourceLinkStatus;
+use crate::client::{ClientFilter, SourceLinkStatus};
 use crate::command::session::Redirect;
 use crate::features::eventual::{self, ReplicaStats};
 use crate::features::pubsub::{ChannelCounts, CountsQuery, PeerResponder, SubscriptionStats};
@@ -26,6 +27,7 @@ use crate::psync::{ReplicaView, SyncOutput, SyncRequest};
 use crate::rt::mesh::Outbox;
 
 use super::admission::Pause;
+use super::hot_keys::{HotKeysChange, HotKeysReport, Moment};
 use super::message::{Mailbox, Message};
 use super::slot_scan::SlotScan;
 
@@ -58,9 +60,12 @@ pub enum CoreRequest {
     Reload,
     /// Raft core: report this replication id in `INFO replication` from now on.
     ChangeReplicationId(u64),
-    /// The core's slow log entries.
-    SlowLog,
-    ResetSlowLog,
+    /// The core's entries of a command log.
+    CommandLog(CommandLogKind),
+    ResetCommandLog(CommandLogKind),
+    /// What the core has measured for `HOTKEYS`.
+    HotKeys,
+    ChangeHotKeys(HotKeysChange, Moment),
     /// The core's `ACL LOG` entries.
     AclLog,
     ResetAclLog,
@@ -69,6 +74,8 @@ pub enum CoreRequest {
     Acks(ReplicaWait, Vec<(u16, u64)>, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(SaveKind),
+    /// Raft core: `BGSAVE CANCEL`.
+    CancelCheckpoint,
     /// Raft core: start a `SYNC` or `PSYNC`.
     Sync(SyncRequest),
     /// Unblock the client with this `CLIENT ID`: with an error if the flag is set, otherwise as if it had timed out.
@@ -112,7 +119,10 @@ pub enum CoreRequest {
 pub enum CoreResponse {
     Report(Box<CoreReport>),
     Lines(Vec<String>),
-    SlowLog(Vec<SlowLogEntry>),
+    CommandLog(Vec<CommandLogEntry>),
+    HotKeys(Option<Box<HotKeysReport>>),
+    /// A change had nothing to do. The reply is null.
+    Unchanged,
     AclLog(Vec<AclLogEntry>),
     Count(usize),
     /// The requested connection, if the responding core has it.
@@ -132,6 +142,12 @@ pub enum CoreResponse {
     Done(Result<(), String>),
     /// An error reply, with its error code.
     Refused(Error),
+}
+
+impl CoreResponse {
+    pub fn from_result(result: Result<(), Error>) -> CoreResponse {
+        result.map_or_else(CoreResponse::Refused, |()| CoreResponse::Done(Ok(())))
+    }
 }
 
 /// One core's statistics.
@@ -180,21 +196,6 @@ pub struct CoreReport {
     /// From the Raft core: the cluster view, and the data for `INFO persistence`.
     pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
     pub topology: Topology,
-}
-
-/// Selects connections for `CLIENT LIST` and `CLIENT KILL`. An empty filter selects all.
-#[derive(Debug, Clone, Default)]
-pub struct ClientFilter {
-    pub ids: Vec<u64>,
-    pub address: Option<String>,
-    pub local_address: Option<String>,
-    pub user: Option<String>,
-    /// The client type: `normal`, `pubsub`, `replica` or `master`. No connection has the type `master`.
-    pub kind: Option<String>,
-    /// Connections at least this old, in seconds.
-    pub age_s_min: Option<u64>,
-    /// A client id to exclude.
-    pub excluded_id: Option<u64>,
 }
 
 /// This core's pending scatter-gather work.
@@ -258,9 +259,11 @@ pub enum Continuation {
     /// `LATENCY HISTOGRAM` with these commands.
     LatencyHistogram(Vec<Vec<u8>>),
     ClientListLines,
-    /// `SLOWLOG GET` with at most this many entries.
-    SlowLogGet(usize),
-    SlowLogLen,
+    /// `SLOWLOG GET` or `COMMANDLOG GET` with at most this many entries.
+    CommandLogGet(usize),
+    /// The length of a command log, which is at most this.
+    CommandLogLen(usize),
+    HotKeys,
     /// `ACL LOG` with at most this many entries.
     AclLog(usize),
     /// `CLIENT KILL` replies `OK` in its old form (`CLIENT KILL addr`), and with a count in its filter form.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use crate::base::metrics::CommandLogKind;
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
@@ -31,8 +32,8 @@ pub struct SharedState {
     /// For each shard, how far it must have applied the committed writes before it may serve a read directly.
     pub fences: Fences,
     pub backend: Backend,
-    /// The id of the next slow log entry. It is shared so that ids order the entries of all cores.
-    pub next_slowlog_id: Arc<AtomicU64>,
+    /// The id of the next entry of each command log.
+    pub next_command_log_ids: Arc<[AtomicU64; CommandLogKind::ALL.len()]>,
     /// The id of the next `ACL LOG` entry.
     pub next_acl_log_id: Arc<AtomicU64>,
     pub scripts: ScriptWatch,
@@ -49,7 +50,7 @@ impl SharedState {
             has_replicas: HasReplicas::default(),
             change_feed: None,
             user_file: None,
-            next_slowlog_id: Arc::default(),
+            next_command_log_ids: Arc::default(),
             next_acl_log_id: Arc::default(),
             scripts: ScriptWatch::default(),
             has_sentinel_clients: Arc::default(),

@@ -337,10 +337,10 @@ impl Engine {
                     .pubsub
                     .receive(from, message, clients, &mut self.outbox.mailbox)
             }
-            Message::SlowLog(id, entry) => {
+            Message::CommandLog(id, entry) => {
                 let session = clients.client(id).map(|client| &client.session);
-                self.outbox
-                    .push_slow_entry(&mut self.metrics, *entry, session);
+                let costs = &self.outbox.costs;
+                costs.push_entry(&mut self.metrics, *entry, session);
             }
             Message::MonitorLines(lines) => self.outbox.push_monitor_lines(&lines),
             Message::Tracking(update) => {

@@ -36,11 +36,18 @@ pub struct SaveRequests {
     running: Cell<Option<SaveKind>>,
     /// Another checkpoint is scheduled. Further requests share that checkpoint.
     is_scheduled: Cell<bool>,
+    /// `BGSAVE CANCEL` has stopped the running checkpoint.
+    is_cancelled: Cell<bool>,
 }
 
 impl SaveRequests {
     pub fn on_checkpoint_done(&self) {
         self.running.set(None);
+        self.is_cancelled.set(false);
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.is_cancelled.get()
     }
 
     /// Whether the running checkpoint was requested by `BGREWRITEAOF`.
@@ -120,11 +127,9 @@ impl RaftCore {
         if !self.state_machine.is_writing_checkpoint() {
             saves.running.set(Some(kind));
         }
-        let is_awaited = respond.is_some();
+        let was_scheduled = status.is_some_and(|status| status.ends_with("scheduled"));
         let on_start = move |saves: &SaveRequests| {
-            if !is_awaited {
-                saves.is_scheduled.set(false);
-            }
+            (!was_scheduled || saves.is_scheduled.replace(false)).then_some(())
         };
         self.spawn_checkpoint(kind, on_start, move |(), result| {
             // A background checkpoint's result is only logged.
@@ -134,19 +139,41 @@ impl RaftCore {
         });
     }
 
-    /// Takes a checkpoint once the running one has ended. Calls `on_start` just before it starts. When it ends, calls
-    /// `on_done` with the return value of `on_start` and the checkpoint's result.
+    /// Cancels the running or scheduled `BGSAVE`, and returns the status reply.
+    ///
+    /// # Errors
+    /// There is none, or all its keys are already written.
+    pub fn cancel_save(&self) -> Result<&'static str, &'static str> {
+        let saves = &self.state_machine.saves;
+        if !matches!(saves.running.get(), Some(SaveKind::Background { .. })) {
+            return match saves.is_scheduled.replace(false) {
+                true => Ok("Scheduled background saving cancelled"),
+                false => Err("Background saving is currently not in progress or scheduled"),
+            };
+        }
+        if self.state_machine.is_finishing_checkpoint() {
+            return Err("Background saving has written all keys and can no longer be cancelled");
+        }
+        saves.is_cancelled.set(true);
+        self.state_machine.abort_shard_snapshots();
+        Ok("Background saving cancelled")
+    }
+
+    /// Takes a checkpoint once the running one has ended. Calls `on_start` just before it starts, and does not start if
+    /// that returns `None`. When it ends, calls `on_done` with the value from `on_start` and the checkpoint's result.
     fn spawn_checkpoint<T>(
         &self,
         kind: SaveKind,
-        on_start: impl FnOnce(&SaveRequests) -> T + 'static,
+        on_start: impl FnOnce(&SaveRequests) -> Option<T> + 'static,
         on_done: impl FnOnce(T, Result<(), String>) + 'static,
     ) {
         let (group, state_machine) = (self.group.clone(), self.state_machine.clone());
         rt::spawn(async move {
             state_machine.wait_for_local_checkpoint().await;
             let saves = &state_machine.saves;
-            let started = on_start(saves);
+            let Some(started) = on_start(saves) else {
+                return;
+            };
             saves.running.set(Some(kind));
             let result = group.checkpoint().await;
             if !state_machine.is_writing_checkpoint() {
@@ -174,7 +201,7 @@ impl CheckpointProvider for RaftCore {
         if callbacks.borrow().len() > 1 {
             return;
         }
-        let on_start = |saves: &SaveRequests| saves.callbacks.take();
+        let on_start = |saves: &SaveRequests| Some(saves.callbacks.take());
         self.spawn_checkpoint(SaveKind::Queued, on_start, |callbacks, result| {
             callbacks
                 .into_iter()

@@ -53,6 +53,7 @@ pub struct StateMachine {
     pub replicas: Rc<ReplicationStreams>,
     /// A local checkpoint is running.
     is_writing_checkpoint: Cell<bool>,
+    is_finishing_checkpoint: Cell<bool>,
     pub shards: usize,
     pub seed: u64,
     pub status: RefCell<CheckpointStatus>,
@@ -118,6 +119,7 @@ impl StateMachine {
             saves: SaveRequests::default(),
             replicas: ReplicationStreams::new(shards).into(),
             is_writing_checkpoint: Cell::new(false),
+            is_finishing_checkpoint: Cell::new(false),
             shards,
             seed,
             status: RefCell::new(status),
@@ -167,6 +169,11 @@ impl StateMachine {
         self.is_writing_checkpoint.get()
     }
 
+    /// Whether the shards have written their snapshots, so that the running checkpoint cannot be aborted.
+    pub fn is_finishing_checkpoint(&self) -> bool {
+        self.is_finishing_checkpoint.get()
+    }
+
     /// Aborts the checkpoint if the shards are still writing their snapshots. A checkpoint that is past that phase runs
     /// to completion.
     pub fn abort_shard_snapshots(&self) {
@@ -212,8 +219,16 @@ impl StateMachine {
         Ok(())
     }
 
+    fn check_not_cancelled(&self) -> io::Result<()> {
+        match self.saves.is_cancelled() {
+            true => Err(io::Error::other("cancelled by BGSAVE CANCEL")),
+            false => Ok(()),
+        }
+    }
+
     async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
         self.wait_until_checkpoint_allowed().await?;
+        self.check_not_cancelled()?;
         let position = self.sequencer.position();
         let origin = CheckpointPosition {
             term: position.term,
@@ -235,7 +250,9 @@ impl StateMachine {
         let result = all_shards_done
             .await
             .unwrap_or(Err("the node is stopping".to_string()));
+        self.check_not_cancelled()?;
         let writer = result.map_err(io::Error::other)?;
+        self.is_finishing_checkpoint.set(true);
         if !self.sync_log(position.index).await? {
             writer.mark_ahead_of_log();
         }
@@ -329,6 +346,7 @@ impl Drop for CheckpointGuard<'_> {
             growth.restore(self.covered_bytes, clock::monotonic_ms());
         }
         self.state_machine.is_writing_checkpoint.set(false);
+        self.state_machine.is_finishing_checkpoint.set(false);
         self.state_machine.saves.on_checkpoint_done();
         self.state_machine.incoming.on_local_checkpoint_done();
     }
@@ -409,10 +427,15 @@ impl Applier for StateMachine {
             self.status.borrow_mut().started_ms = Some(started_ms);
             let was_full = self.status.borrow().last_failed && self.store.ran_out_of_space();
             let result = self.write_checkpoint().await;
+            let was_cancelled = self.saves.is_cancelled();
             guard.is_complete = result.is_ok();
             drop(guard);
             let mut status = self.status.borrow_mut();
             status.started_ms = None;
+            if was_cancelled {
+                tracing::info!("checkpoint cancelled");
+                return result;
+            }
             status.last_failed = result.is_err();
             match &result {
                 Ok(meta) => {

@@ -518,7 +518,15 @@ fn is_allowed_while_loading(spec: &Spec) -> bool {
 fn is_operator_command(spec: &Spec) -> bool {
     let family = spec.name.split('|').next().unwrap_or_default();
     let families = [
-        "acl", "client", "config", "latency", "raft", "shutdown", "slowlog",
+        "acl",
+        "client",
+        "commandlog",
+        "config",
+        "hotkeys",
+        "latency",
+        "raft",
+        "shutdown",
+        "slowlog",
     ];
     families.contains(&family) && spec.name != "client|tracking"
 }

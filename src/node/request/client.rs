@@ -1,13 +1,13 @@
 //! The `CLIENT` subcommands.
 
 use crate::base::clock;
-use crate::client::{Client, Flow, Request, reply_now};
+use crate::client::{Client, ClientFilter, Flow, Request, reply_now};
 use crate::command::session::{INVALID_NAME, ReplyMode, is_valid_name};
 use crate::command::{parse_consistency, parse_durability, parse_timeout_ms};
-use crate::net::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply};
 use crate::node::core::admission::Pause;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{ClientFilter, Continuation, CoreRequest};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 
 use super::handlers::SessionHandlers;
 use super::{maintenance, waiting};
@@ -18,10 +18,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Int(id)))
     }),
     ("client|info", |engine, client, request| {
-        let only = ClientFilter {
-            ids: vec![client.session.id],
-            ..ClientFilter::default()
-        };
+        let only = ClientFilter::by_id(client.session.id);
         engine.query_all_cores(
             client,
             request.id,
@@ -31,7 +28,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     }),
     (
         "client|list",
-        |engine, client, request| match parse_list_filter(request.args) {
+        |engine, client, request| match parse_filter(engine, client, request.args) {
             Ok(filter) => {
                 let query = CoreRequest::ListClients(filter);
                 engine.query_all_cores(client, request.id, query, Continuation::ClientListLines)
@@ -39,30 +36,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
             Err(error) => reply_now(client, Err(error)),
         },
     ),
-    (
-        "client|kill",
-        |engine, client, request| match parse_kill_filter(request.args, client.session.id) {
-            Ok((
-                ClientFilter {
-                    user: Some(user), ..
-                },
-                _,
-            )) if engine.users.get(user.as_bytes()).is_none() => reply_now(
-                client,
-                Err(Error::new(format!("ERR No such user '{user}'"))),
-            ),
-            Ok((filter, old_form)) => {
-                let continuation = Continuation::ClientKill { old_form };
-                engine.query_all_cores(
-                    client,
-                    request.id,
-                    CoreRequest::KillClients(filter),
-                    continuation,
-                )
-            }
-            Err(error) => reply_now(client, Err(error)),
-        },
-    ),
+    ("client|kill", kill),
     ("client|getname", |_, client, _| {
         let name = &client.session.name;
         let reply = (!name.is_empty()).then(|| Reply::bulk_owned(name.clone()));
@@ -184,82 +158,40 @@ fn consistency(engine: &mut Engine, client: &mut Client, request: Request<'_>) -
     }
 }
 
-/// `CLIENT LIST [TYPE type] [ID id ..]`
-fn parse_list_filter(args: Args<'_>) -> Result<ClientFilter, Error> {
-    let mut filter = ClientFilter::default();
-    if args.len() == 2 {
-        return Ok(filter);
-    }
-    if args.is(2, "type") && args.len() == 4 {
-        filter.kind = Some(parse_client_type(args.get(3))?);
-    } else if args.is(2, "id") && args.len() > 3 {
-        for id in args.iter_from(3) {
-            let id = parse_int(id).filter(|id| *id > 0);
-            filter
-                .ids
-                .push(id.ok_or(Error::from_static("ERR Invalid client ID"))? as u64);
-        }
-    } else {
-        return Err(Error::SYNTAX);
+/// Parses the filter of `CLIENT LIST` or `CLIENT KILL`, whose users must exist.
+fn parse_filter(engine: &Engine, client: &Client, args: Args<'_>) -> Result<ClientFilter, Error> {
+    let filter = ClientFilter::parse(args, client.session.id)?;
+    if let Some(name) = filter
+        .user_names()
+        .find(|name| engine.users.get(name).is_none())
+    {
+        return Err(Error::new(format!(
+            "ERR No such user '{}'",
+            String::from_utf8_lossy(name)
+        )));
     }
     Ok(filter)
 }
 
-fn parse_client_type(word: &[u8]) -> Result<String, Error> {
-    let word = String::from_utf8_lossy(word).to_lowercase();
-    match word.as_str() {
-        "slave" => Ok("replica".into()),
-        "normal" | "master" | "replica" | "pubsub" => Ok(word),
-        _ => Err(Error::new(format!("ERR Unknown client type '{word}'"))),
-    }
-}
-
-/// Parses `CLIENT KILL address` or `CLIENT KILL filter value ..`. Also returns whether it was the first, older form.
-fn parse_kill_filter(args: Args<'_>, self_id: u64) -> Result<(ClientFilter, bool), Error> {
-    let text = |index: usize| String::from_utf8_lossy(args.get(index)).into_owned();
-    if args.len() == 3 {
-        return Ok((
-            ClientFilter {
-                address: Some(text(2)),
-                ..ClientFilter::default()
-            },
-            true,
-        ));
-    }
-    let mut filter = ClientFilter {
-        excluded_id: Some(self_id),
-        ..ClientFilter::default()
+/// `CLIENT KILL address` or `CLIENT KILL filter value ..`
+fn kill(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let old_form = request.args.len() == 3;
+    let filter = match old_form {
+        true => Ok(ClientFilter::by_address(request.args.get(2))),
+        false => parse_filter(engine, client, request.args),
     };
-    for index in (2..args.len()).step_by(2) {
-        if index + 1 >= args.len() {
-            return Err(Error::SYNTAX);
+    match filter {
+        Ok(filter) => {
+            let continuation = Continuation::ClientKill { old_form };
+            engine.query_all_cores(
+                client,
+                request.id,
+                CoreRequest::KillClients(filter),
+                continuation,
+            )
         }
-        if args.is(index, "id") {
-            let id = parse_int(args.get(index + 1)).filter(|id| *id > 0);
-            let error = Error::from_static("ERR client-id should be greater than 0");
-            filter.ids.push(id.ok_or(error)? as u64);
-        } else if args.is(index, "addr") {
-            filter.address = Some(text(index + 1));
-        } else if args.is(index, "laddr") {
-            filter.local_address = Some(text(index + 1));
-        } else if args.is(index, "user") {
-            filter.user = Some(text(index + 1));
-        } else if args.is(index, "type") {
-            filter.kind = Some(parse_client_type(args.get(index + 1))?);
-        } else if args.is(index, "maxage") {
-            let error = Error::from_static("ERR maxage is not an integer or out of range");
-            let age_s = parse_int(args.get(index + 1)).ok_or(error)?;
-            if age_s <= 0 {
-                return Err(Error::from_static("ERR maxage should be greater than 0"));
-            }
-            filter.age_s_min = Some(age_s as u64);
-        } else if args.is(index, "skipme") && args.is(index + 1, "no") {
-            filter.excluded_id = None;
-        } else if !(args.is(index, "skipme") && args.is(index + 1, "yes")) {
-            return Err(Error::SYNTAX);
-        }
+        Err(error) => reply_now(client, Err(error)),
     }
-    Ok((filter, false))
 }
 
 // CLIENT PAUSE

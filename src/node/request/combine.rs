@@ -26,7 +26,7 @@ use crate::psync::insert_replica_fields;
 use crate::rt;
 
 use super::save::SHUTDOWN_FAILED;
-use super::{monitor, save, waiting};
+use super::{hot_keys, monitor, save, waiting};
 
 /// Iterates over the payloads of those responses that are of the given `CoreResponse` variant.
 macro_rules! payloads {
@@ -58,9 +58,9 @@ impl Engine {
             return response.respond(&merge_subscriptions(&gather.responses));
         }
         if let Continuation::AllCoresChanged(core, request_id) = gather.continuation {
-            return self
-                .outbox
-                .respond(core, request_id, CoreResponse::Done(Ok(())));
+            // All cores give the same response.
+            let response = gather.responses.swap_remove(0);
+            return self.outbox.respond(core, request_id, response);
         }
         monitor::activate(self, &gather, clients);
         let mut reply = None;
@@ -144,16 +144,16 @@ impl Engine {
                 let lines = payloads!(Lines in responses);
                 Reply::Verbatim(lines.flatten().map(String::as_str).collect())
             }
-            Continuation::SlowLogGet(count) => {
-                slowlog_get_reply(responses, self.config.slowlog_len_max().min(*count))
-            }
+            Continuation::CommandLogGet(count) => command_log_reply(responses, *count),
+            Continuation::HotKeys => hot_keys::report_reply(payloads!(HotKeys in responses)),
+            Continuation::Done if matches!(responses[..], [CoreResponse::Unchanged]) => Reply::Null,
             Continuation::AclLog(count) => {
                 let denials = payloads!(AclLog in responses).flatten();
                 acl_replies::acl_log(denials.cloned(), *count, clock::now_ms())
             }
-            Continuation::SlowLogLen => {
-                let entries = payloads!(SlowLog in responses).map(Vec::len);
-                Reply::count(self.config.slowlog_len_max().min(entries.sum()))
+            Continuation::CommandLogLen(len_max) => {
+                let entries = payloads!(CommandLog in responses).map(Vec::len);
+                Reply::count(entries.sum::<usize>().min(*len_max))
             }
             Continuation::ClientKill { old_form: false } | Continuation::ClientUnblock => {
                 Reply::count(total)
@@ -279,7 +279,7 @@ impl Engine {
         snapshot.stats.tracking_counts = [tracked.keys, tracked.items, tracked.prefixes.len()];
         snapshot.stats.pubsub_counts = subscriptions.name_hashes.map(|names| names.len());
         snapshot.server = self.server_info();
-        snapshot.cpu = cpu_usage();
+        snapshot.cpu = CpuInfo::of_process();
         fill_process_memory_info(&mut snapshot.memory, self.memory.peak_bytes());
         snapshot.memory.exempt_bytes = self.memory.exempt_bytes();
         snapshot.memory.used_bytes = used_bytes + snapshot.memory.exempt_bytes;
@@ -407,9 +407,9 @@ fn latency_event_names(responses: &[CoreResponse]) -> HashSet<&'static str> {
     events.copied().collect()
 }
 
-/// The newest entries of all cores' slow logs, as `SLOWLOG GET` shows them.
-fn slowlog_get_reply(responses: &[CoreResponse], count: usize) -> Reply<'static> {
-    let mut entries: Vec<_> = payloads!(SlowLog in responses).flatten().collect();
+/// The newest entries of a command log on all cores, as `SLOWLOG GET` shows them.
+fn command_log_reply(responses: &[CoreResponse], count: usize) -> Reply<'static> {
+    let mut entries: Vec<_> = payloads!(CommandLog in responses).flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     Reply::Array(
         entries
@@ -419,7 +419,7 @@ fn slowlog_get_reply(responses: &[CoreResponse], count: usize) -> Reply<'static>
                 Reply::Array(vec![
                     Reply::Int(entry.id as i64),
                     Reply::Int(entry.time_s as i64),
-                    Reply::Int(entry.duration_us as i64),
+                    Reply::Int(entry.value as i64),
                     Reply::bulks(entry.arguments.clone()),
                     Reply::bulk_owned(entry.client_address.clone()),
                     Reply::bulk_owned(entry.client_name.clone()),
@@ -427,21 +427,6 @@ fn slowlog_get_reply(responses: &[CoreResponse], count: usize) -> Reply<'static>
             })
             .collect(),
     )
-}
-
-/// User and system time of the process, in seconds.
-fn cpu_usage() -> CpuInfo {
-    // SAFETY: all zeros is a valid `rusage`, and `getrusage` writes only to that struct.
-    let usage = unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        libc::getrusage(libc::RUSAGE_SELF, &mut usage);
-        usage
-    };
-    let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
-    CpuInfo {
-        system_s: seconds(usage.ru_stime),
-        user_s: seconds(usage.ru_utime),
-    }
 }
 
 /// Adds one shard's per-database key counts to `sums`, which is indexed by database.

@@ -11,7 +11,8 @@ use crate::command::{
 };
 use crate::data::keyspace::Hash64;
 use crate::features::tracking::clear_caching_override;
-use crate::net::resp::{Args, Error, Protocol};
+use crate::net::resp::{Args, CommandCost, Error, Protocol};
+use crate::node::core::command_log::Sender;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
 use crate::shard::Shard;
@@ -258,15 +259,22 @@ impl Engine {
             }
             Route::Session => {
                 // `EXEC` counts as quick, because it only submits the queued commands.
-                let is_quick = self.outbox.is_known_to_be_fast(spec, args)
+                let is_quick = self.outbox.costs.is_known_to_be_fast(spec, args)
                     || spec.flags.has(Flags::SKIP_SLOWLOG);
                 let (timing, errors) = (self.metrics.start_timing(is_quick), error_reply_total());
                 let flow = session_handler(spec)(self, client, request);
                 if flow != Flow::Retry {
-                    let elapsed_us =
+                    let elapsed_ns =
                         self.metrics
                             .record_call(spec.id, timing, error_reply_total() != errors);
-                    self.log_session_command_if_slow(client, request, elapsed_us);
+                    self.record_cost(
+                        client,
+                        request,
+                        CommandCost {
+                            elapsed_ns,
+                            reply_bytes: 0,
+                        },
+                    );
                 }
                 flow
             }
@@ -282,49 +290,19 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Records a command that ran on this core in the slow log, if its duration reached the threshold.
+    /// Reports the cost of a command that ran on this core.
     #[inline]
-    pub(super) fn log_if_slow(
-        &mut self,
-        client: &Client,
-        spec: &Spec,
-        args: Args<'_>,
-        elapsed_us: Option<u64>,
-    ) {
-        if let Some(elapsed_us) = elapsed_us
-            && elapsed_us >= self.outbox.slow_threshold_us
-        {
-            let session = Some(&client.session);
-            self.outbox
-                .record_slow(&mut self.metrics, spec, args, elapsed_us, session);
-        }
-    }
-
-    /// Like [`Engine::log_if_slow`], for a `Route::Session` command.
-    #[inline]
-    fn log_session_command_if_slow(
-        &mut self,
-        client: &Client,
-        request: Request<'_>,
-        elapsed_us: Option<u64>,
-    ) {
+    pub(super) fn record_cost(&mut self, client: &Client, request: Request<'_>, cost: CommandCost) {
         let Request { id, spec, args } = request;
-        match elapsed_us {
-            // Send the slow log entry as a message to this core, so that it is added only after this core has served
-            // the `SLOWLOG` command itself.
-            Some(elapsed_us)
-                if elapsed_us >= self.outbox.slow_threshold_us
-                    && spec.name.starts_with("slowlog") =>
-            {
-                let client = (self.core, id);
-                self.outbox.record_slow_on_client_core(
-                    &mut self.metrics,
-                    (spec, args),
-                    elapsed_us,
-                    client,
-                );
-            }
-            _ => self.log_if_slow(client, spec, args, elapsed_us),
+        if self.outbox.costs.is_notable(args, cost) {
+            // Through a message to this core, the entry is added only after the command has read or reset the log.
+            let sender =
+                match spec.name.starts_with("slowlog") || spec.name.starts_with("commandlog") {
+                    true => Sender::Core(self.core, id),
+                    false => Sender::Local(Some(&client.session)),
+                };
+            self.outbox
+                .record_cost(&mut self.metrics, (spec, args), cost, sender);
         }
     }
 

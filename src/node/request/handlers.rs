@@ -11,7 +11,7 @@ use crate::net::resp::Error;
 use crate::node::core::engine::Engine;
 
 use super::{
-    acl, admin, client, cluster, diagnose, features, monitor, script, sentinel, session,
+    acl, admin, client, cluster, diagnose, features, hot_keys, monitor, script, sentinel, session,
     transaction,
 };
 
@@ -22,12 +22,13 @@ pub type SessionHandler = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
 /// Handlers by full command name (`config|get`).
 pub type SessionHandlers = &'static [(&'static str, SessionHandler)];
 
-const HANDLER_TABLES: [SessionHandlers; 11] = [
+const HANDLER_TABLES: [SessionHandlers; 12] = [
     session::HANDLERS,
     transaction::HANDLERS,
     client::HANDLERS,
     admin::HANDLERS,
     diagnose::HANDLERS,
+    hot_keys::HANDLERS,
     cluster::HANDLERS,
     script::HANDLERS,
     features::HANDLERS,

@@ -23,6 +23,7 @@ mod diagnose;
 pub mod dispatch;
 mod features;
 mod handlers;
+mod hot_keys;
 pub mod maintenance;
 mod monitor;
 mod once;

@@ -11,7 +11,7 @@ use crate::command::{Group, KeyMisses, RERUN, Spec, mutation, run_read};
 use crate::data::keyspace::Event;
 use crate::features::pubsub::Scripts;
 use crate::features::tracking::ClientRef;
-use crate::net::resp::{Args, Protocol, Reply};
+use crate::net::resp::{Args, CommandCost, Protocol, Reply};
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::RaftRole;
 use crate::shard::Caller;
@@ -81,7 +81,7 @@ impl Engine {
         context.script_mode.skips_long_scripts = true;
         let timing = self
             .metrics
-            .start_timing(self.outbox.is_known_to_be_fast(spec, args));
+            .start_timing(self.outbox.costs.is_known_to_be_fast(spec, args));
         let notifies_misses = self
             .outbox
             .pubsub
@@ -96,6 +96,7 @@ impl Engine {
         }
         // Encoding a long reply counts towards the command's time.
         let timing = timing.ensure_started_if(outcome.as_ref().is_ok_and(Reply::is_large_bulk));
+        let reply_bytes = outcome.as_ref().map_or(0, Reply::encoded_bytes);
         client.reply_with_outcome(outcome);
         if let Some(absent) = absent {
             let missed = absent.into_missed_keys(&context);
@@ -105,8 +106,15 @@ impl Engine {
             let (out, reader) = (&mut self.outbox, ClientRef::new(self.core, id));
             out.tracking.on_read(reader, spec, args, &mut out.mailbox);
         }
-        let elapsed_us = self.metrics.record_call(spec.id, timing, has_failed);
-        self.log_if_slow(client, spec, args, elapsed_us);
+        let elapsed_ns = self.metrics.record_call(spec.id, timing, has_failed);
+        self.record_cost(
+            client,
+            request,
+            CommandCost {
+                elapsed_ns,
+                reply_bytes,
+            },
+        );
         Flow::Continue
     }
 

@@ -10,20 +10,16 @@ use crate::base::config::Logging;
 use crate::base::error::Unavailable;
 use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
 use crate::client::{Clients, INTERNAL_CLIENT};
-use crate::command::session::{Role, Session};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
 use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultGuarantees, Engine, PendingUnblock};
-use crate::node::core::scatter_gather::{
-    ClientFilter, Continuation, CoreRequest, CoreResponse, to_each_core,
-};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::core::slot_scan::SlotScan;
-use crate::node::script_watch::KillOutcome;
 use crate::rt;
 use crate::shard::UnblockReason;
 
-use super::{save, sentinel};
+use super::{save, script, sentinel};
 
 impl Engine {
     /// On the Raft core: whether the node is catching up after its start, or has not applied the cluster's initial
@@ -51,7 +47,7 @@ impl Engine {
                 let now_ms = self.now_ms;
                 let mut lines = Vec::new();
                 clients.for_each(&mut |view| {
-                    if filter.matches(view.session, now_ms) {
+                    if filter.matches(&view, now_ms) {
                         lines.push(view.client_list_line(now_ms));
                     }
                 });
@@ -61,7 +57,7 @@ impl Engine {
                 let now_ms = self.now_ms;
                 let mut ids = Vec::new();
                 clients.for_each(&mut |view| {
-                    if filter.matches(view.session, now_ms) {
+                    if filter.matches(&view, now_ms) {
                         ids.push(view.id);
                     }
                 });
@@ -135,12 +131,23 @@ impl Engine {
                 }
                 CoreResponse::Done(Ok(()))
             }
-            CoreRequest::SlowLog => {
-                CoreResponse::SlowLog(self.metrics.slow_log.entries().cloned().collect())
-            }
-            CoreRequest::ResetSlowLog => {
-                self.metrics.slow_log.clear();
+            CoreRequest::CommandLog(kind) => CoreResponse::CommandLog(
+                self.metrics.command_logs[kind as usize]
+                    .entries()
+                    .cloned()
+                    .collect(),
+            ),
+            CoreRequest::ResetCommandLog(kind) => {
+                self.metrics.command_logs[kind as usize].clear();
                 CoreResponse::Done(Ok(()))
+            }
+            CoreRequest::HotKeys => CoreResponse::HotKeys(self.outbox.costs.hot_keys_report()),
+            CoreRequest::ChangeHotKeys(change, at) => {
+                match self.outbox.costs.change_hot_keys(change, at) {
+                    Ok(true) => CoreResponse::Done(Ok(())),
+                    Ok(false) => CoreResponse::Unchanged,
+                    Err(error) => CoreResponse::Refused(error),
+                }
             }
             CoreRequest::AclLog => {
                 CoreResponse::AclLog(self.metrics.acl_log.entries().cloned().collect())
@@ -188,6 +195,7 @@ impl Engine {
             | CoreRequest::AwaitLeader
             | CoreRequest::KillPeerScripts { .. }
             | CoreRequest::Checkpoint(_)
+            | CoreRequest::CancelCheckpoint
             | CoreRequest::Sync(_)
             | CoreRequest::ChangeCluster(_)
             | CoreRequest::PeerSubscriptions(_) => {
@@ -295,26 +303,11 @@ impl Engine {
                             "ERR this node has no peer port: set peer-port",
                         )),
                     };
-                    respond(match result {
-                        Ok(()) => CoreResponse::Done(Ok(())),
-                        Err(error) => CoreResponse::Refused(error),
-                    });
+                    respond(CoreResponse::from_result(result));
                 });
             }
             CoreRequest::KillPeerScripts { is_function } => {
-                let rpc = raft.cluster.as_ref().map(|cluster| cluster.rpc.clone());
-                rt::spawn(async move {
-                    let killed = OptionFuture::from(
-                        rpc.as_ref().map(|rpc| rpc.kill_peer_scripts(is_function)),
-                    );
-                    let result = killed
-                        .await
-                        .unwrap_or(KillOutcome::NotBusy)
-                        .into_result(is_function);
-                    respond(
-                        result.map_or_else(CoreResponse::Refused, |()| CoreResponse::Done(Ok(()))),
-                    );
-                });
+                script::kill_on_peers(raft, is_function, respond)
             }
             CoreRequest::PeerSubscriptions(query) => {
                 let relay = raft.relay().cloned();
@@ -332,6 +325,10 @@ impl Engine {
                         .start_sync(request, raft, &self.catalog, self.now_ms);
                 respond(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
             }
+            CoreRequest::CancelCheckpoint => respond(match raft.cancel_save() {
+                Ok(status) => CoreResponse::Status(status),
+                Err(reason) => CoreResponse::Done(Err(reason.into())),
+            }),
             CoreRequest::Checkpoint(requested) => raft.save(requested, move |outcome| {
                 respond(match outcome {
                     Ok(None) => CoreResponse::Done(Ok(())),
@@ -341,36 +338,6 @@ impl Engine {
             }),
             _ => {}
         }
-    }
-}
-
-impl ClientFilter {
-    fn matches(&self, session: &Session, now_ms: u64) -> bool {
-        let is = |wanted: &Option<String>, found: &str| {
-            wanted.as_deref().is_none_or(|wanted| wanted == found)
-        };
-        let name = session.login.name();
-        (self.ids.is_empty() || self.ids.contains(&session.id))
-            && is(&self.address, &session.address)
-            && is(&self.local_address, &session.local_address)
-            && is(
-                &self.user,
-                &String::from_utf8_lossy(name.unwrap_or_default()),
-            )
-            && is(&self.kind, client_type(session))
-            && self.excluded_id != Some(session.id)
-            && self
-                .age_s_min
-                .is_none_or(|age| now_ms.saturating_sub(session.connected_at_ms) / 1000 >= age)
-    }
-}
-
-/// A connection's type, as `CLIENT LIST TYPE` names it.
-fn client_type(session: &Session) -> &'static str {
-    match session.role {
-        Role::Subscriber => "pubsub",
-        Role::Replica => "replica",
-        Role::Normal | Role::Monitor => "normal",
     }
 }
 

@@ -12,13 +12,21 @@ use crate::node::raft_core::SaveKind;
 /// The reply to a `SHUTDOWN` that failed or was aborted.
 pub const SHUTDOWN_FAILED: Error = Error::from_static("ERR Errors trying to SHUTDOWN. Check logs.");
 
-/// `BGSAVE [SCHEDULE]`
+/// `BGSAVE [SCHEDULE|CANCEL]`
 pub(super) fn save_in_background(
     engine: &mut Engine,
     client: &mut Client,
     request: Request<'_>,
 ) -> Flow {
     let Request { id, args, .. } = request;
+    if args.len() == 2 && args.is(1, "cancel") {
+        return engine.query_raft_core(
+            client,
+            id,
+            CoreRequest::CancelCheckpoint,
+            Continuation::Status,
+        );
+    }
     let schedule = args.is(1, "schedule");
     if args.len() > 2 || (args.len() == 2 && !schedule) {
         return engine.refuse(client, Error::SYNTAX);

@@ -1,6 +1,8 @@
 //! Logs scripts as provisional and sends them again (`command/script_stop.rs`), refuses requests because of long
 //! scripts, and handles `SCRIPT KILL`, `FUNCTION KILL` and `SCRIPT DEBUG`.
 
+use futures::future::OptionFuture;
+
 use crate::base::config::Durability;
 use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
 use crate::catalog::version;
@@ -10,8 +12,10 @@ use crate::command::{Spec, runs_script, script_fingerprint};
 use crate::net::resp::{Args, Error, OwnedArgs, Reply};
 use crate::node::core::busy_core::is_refused_while_busy;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Continuation, CoreRequest};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse};
+use crate::node::raft_core::RaftCore;
 use crate::node::script_watch::{KillOutcome, busy_error};
+use crate::rt;
 
 use super::handlers::SessionHandlers;
 
@@ -40,6 +44,23 @@ fn kill(engine: &mut Engine, client: &mut Client, id: u64, is_function: bool) ->
         }
         outcome => reply_now(client, outcome.into_result(is_function).map(|()| Reply::Ok)),
     }
+}
+
+/// On the Raft core: kills the scripts or functions of the other members.
+pub(super) fn kill_on_peers(
+    raft: &RaftCore,
+    is_function: bool,
+    respond: impl FnOnce(CoreResponse) + 'static,
+) {
+    let rpc = raft.cluster.as_ref().map(|cluster| cluster.rpc.clone());
+    rt::spawn(async move {
+        let killed = OptionFuture::from(rpc.as_ref().map(|rpc| rpc.kill_peer_scripts(is_function)));
+        let result = killed
+            .await
+            .unwrap_or(KillOutcome::NotBusy)
+            .into_result(is_function);
+        respond(CoreResponse::from_result(result));
+    });
 }
 
 impl Engine {

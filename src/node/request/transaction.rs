@@ -27,7 +27,7 @@ use crate::command::{
 };
 use crate::features::eventual::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED};
 use crate::features::pubsub::Scripts;
-use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_first_line, reply_len};
+use crate::net::resp::{Args, CommandCost, Error, OwnedArgs, Reply, parse_first_line, reply_len};
 use crate::node::core::engine::Engine;
 use crate::shard::ForwardedCommand;
 
@@ -70,7 +70,14 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
         if client.awaits_watch_versions() {
             return Flow::Retry;
         }
-        engine.log_if_slow(client, request.spec, request.args, Some(0));
+        engine.record_cost(
+            client,
+            request,
+            CommandCost {
+                elapsed_ns: Some(0),
+                reply_bytes: 0,
+            },
+        );
         client.session.transaction = None;
         client.session.unwatch();
         reply_now(client, Ok(Reply::Ok))

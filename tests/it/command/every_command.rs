@@ -46,6 +46,8 @@ const REQUESTS: &[(&str, &str)] = &[
     ("DEBUG QUICKLIST-PACKED-THRESHOLD 100b", "OK"), ("DEBUG QUICKLIST-PACKED-THRESHOLD 1", "-ERR argument must be a memory value *"), ("DEBUG JMAP", "Stats not supported *"),
     ("DEBUG RELOAD", "OK"), ("DEBUG CHANGE-REPL-ID", "OK"), ("DEBUG SET-ACTIVE-EXPIRE 0", "OK"), ("DEBUG SET-ACTIVE-EXPIRE 1", "OK"), ("DEBUG NOSUCH", "-ERR unknown subcommand or wrong number of arguments for 'NOSUCH'. Try DEBUG HELP."), ("DEBUG HELP", "[DEBUG <subcommand> *]"),
     ("SLOWLOG LEN", ":*"), ("SLOWLOG GET", "[*[:* :* :* [DEBUG SLEEP 0.03] * me]*]"), ("SLOWLOG GET x", "-ERR count should be greater than or equal to -1"), ("SLOWLOG RESET", "OK"),
+    ("COMMANDLOG LEN slow", ":*"), ("COMMANDLOG GET 1 large-reply", "[]"), ("COMMANDLOG RESET large-request", "OK"),
+    ("HOTKEYS START METRICS 1 NET", "OK"), ("HOTKEYS STOP", "OK"), ("HOTKEYS GET", "[[tracking-active :0 * by-net-bytes []]]"), ("HOTKEYS RESET", "OK"),
     ("LATENCY LATEST", "[[command :1* :* :*]*]"), ("LATENCY HISTORY command", "[[:1* :*]*]"), ("LATENCY HISTORY nosuch", "[]"), ("LATENCY GRAPH command", "command - high * ms, low * ms (all time high * ms)*"),
     ("LATENCY GRAPH nosuch", "-ERR No samples available for event 'nosuch'"), ("LATENCY HISTOGRAM debug", "[debug [calls :* histogram_usec *]]"), ("LATENCY STAGES", "[queue [count :*"),
     ("LATENCY RESET nosuch", ":0"), ("LATENCY RESET command", ":1"), ("LATENCY RESET", ":*"), ("LATENCY DOCTOR", "*"),

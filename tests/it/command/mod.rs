@@ -9,6 +9,7 @@ mod expiry;
 mod many_arguments;
 mod newer_commands;
 mod script_diagnostics;
+mod script_kill;
 mod script_limits;
 mod scripts;
 mod sort;

@@ -165,3 +165,55 @@ fn back_to_back_save_commands_each_write_a_checkpoint() {
         });
     });
 }
+
+#[test]
+fn a_read_only_script_in_a_transaction_runs_during_a_write_pause() {
+    for_each_core_count(|server| {
+        let mut client = server.client();
+        server
+            .client()
+            .expect(&[("CLIENT PAUSE 600000 WRITE", "OK")]);
+        client.run("MULTI");
+        client.call(&["EVAL", "#!lua flags=no-writes\nreturn 12", "0"]);
+        client.expect(&[("EXEC", "[:12]")]);
+    });
+}
+
+#[test]
+fn a_cancelled_bgsave_is_no_failure_and_the_next_checkpoint_is_complete() {
+    for_each_core_count(|mut server| {
+        let mut client = server.client();
+        let nothing = "-ERR Background saving is currently not in progress or scheduled";
+        client.expect(&[
+            ("BGSAVE CANCEL", nothing),
+            ("SET old 1", "OK"),
+            ("SAVE", "OK"),
+        ]);
+        client.call(&[
+            "EVAL",
+            "for i = 1, 200000 do redis.call('set', i, i) end",
+            "0",
+        ]);
+        let mut rounds = 0;
+        // A checkpoint may be too quick for its cancellation.
+        eventually("a checkpoint is cancelled", || {
+            rounds += 1;
+            client.run("INCR rounds");
+            let saves = client.info_field("rdb_saves");
+            client.send("BGSAVE\r\nBGSAVE CANCEL\r\n");
+            let is_cancelled = client.replies(2)[1].text() == "Background saving cancelled";
+            eventually("it has ended", || {
+                client.info_field("rdb_bgsave_in_progress") == "0"
+            });
+            assert!(!is_cancelled || client.info_field("rdb_saves") == saves);
+            is_cancelled
+        });
+        assert_eq!(client.info_field("rdb_last_bgsave_status"), "ok");
+        client.expect(&[("DEL old", ":1"), ("SAVE", "OK")]);
+        server.stop(libc::SIGTERM);
+        server.launch();
+        server
+            .client()
+            .expect(&[("DBSIZE", ":200001"), ("GET rounds", &rounds.to_string())]);
+    });
+}

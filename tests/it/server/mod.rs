@@ -1,8 +1,10 @@
 //! Connections, settings and the lifecycle of the process.
 
 mod backpressure;
+mod client_filters;
 mod config_files;
 mod connections;
+mod diagnostics;
 mod large_values;
 mod lifecycle;
 mod protocol;

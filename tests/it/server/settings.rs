@@ -368,3 +368,40 @@ fn debug_sleep_delays_its_reply() {
     assert_eq!(sleeper.reply(), ok());
     assert!(started.elapsed() >= Duration::from_millis(300));
 }
+
+#[test]
+fn concurrent_config_sets_leave_all_cores_with_one_value() {
+    let server = Server::start(4, &[]);
+    let mut clients: Vec<_> = (0..16).map(|_| server.client()).collect();
+    for _ in 0..200 {
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.send(format!("CONFIG SET slowlog-max-len {number}\r\n"));
+        }
+        clients
+            .iter_mut()
+            .for_each(|client| assert_eq!(client.reply(), ok()));
+        let mut values: Vec<_> = clients
+            .iter_mut()
+            .map(|client| client.run("CONFIG GET slowlog-max-len"))
+            .collect();
+        values.dedup();
+        assert_eq!(values.len(), 1, "{values:?}");
+    }
+}
+
+#[test]
+fn a_relative_aclfile_is_found_in_dir_and_a_value_is_not_taken_for_an_option() {
+    let mut server = Server::start(1, &[]);
+    let users = "user default on nopass ~* &* +@all\ruser writer on >word %W~* +@all\r";
+    std::fs::write(server.directory().join("data/relative-users.acl"), users).unwrap();
+    server.stop(libc::SIGTERM);
+    server.add_arguments(&["--aclfile", "relative-users.acl"]);
+    server.launch();
+    let mut client = server.client();
+    client.expect(&[
+        ("AUTH writer word", "OK"),
+        ("SET method GET", "OK"),
+        ("SET get get", "OK"),
+    ]);
+    assert!(client.run("SET method POST GET").is_error("NOPERM"));
+}

@@ -17,44 +17,46 @@ use super::request::{Condition, ExpiryChange, FieldsCommand, FieldsRequest, pars
 const NO_SUCH_FIELD_CODE: i64 = -2;
 const NO_EXPIRY_CODE: i64 = -1;
 
-/// Which keyspace notifications (`hexpire`, `hpersist`, `hdel`) a command must emit for its changes to a hash's fields.
+/// The fields for which a command must emit the keyspace notifications `hexpire`, `hpersist` and `hdel`.
 #[derive(Default)]
-struct ExpiryEvents {
-    expiry_set: bool,
-    expiry_cleared: bool,
-    field_removed: bool,
+struct ExpiryEvents<'f> {
+    expiry_set: Vec<&'f [u8]>,
+    expiry_cleared: Vec<&'f [u8]>,
+    field_removed: Vec<&'f [u8]>,
 }
 
 /// Sets an existing field's expiry, or deletes the field if that time has passed.
-fn expire_field(
+fn expire_field<'f>(
     hash: &mut Hash,
-    field: &[u8],
+    field: &'f [u8],
     at_ms: u64,
     now_ms: u64,
-    effects: &mut ExpiryEvents,
+    effects: &mut ExpiryEvents<'f>,
 ) {
     if at_ms <= now_ms {
-        effects.field_removed |= hash.remove(field);
+        effects
+            .field_removed
+            .extend(hash.remove(field).then_some(field));
     } else {
         hash.set_expiry(field, Some(at_ms));
-        effects.expiry_set = true;
+        effects.expiry_set.push(field);
     }
 }
 
 /// Completes an update of a hash: records its keyspace notifications, schedules the removal of the next field to
 /// expire, and deletes the key if the hash is empty.
-fn finish_hash_update(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEvents) {
+fn finish_hash_update(context: &mut Context<'_>, key: &[u8], effects: &ExpiryEvents<'_>) {
     let events = [
-        (effects.expiry_set, "hexpire"),
-        (effects.expiry_cleared, "hpersist"),
-        (effects.field_removed, "hdel"),
+        (&effects.expiry_set, "hexpire"),
+        (&effects.expiry_cleared, "hpersist"),
+        (&effects.field_removed, "hdel"),
     ];
-    let mut handle = context.write_handle();
-    for (_, name) in events.into_iter().filter(|(occurred, _)| *occurred) {
-        handle.record_secondary_event(key, name);
+    for (fields, name) in events.into_iter().filter(|(fields, _)| !fields.is_empty()) {
+        context.write_handle().record_secondary_event(key, name);
+        context.sink.record_fields(key, fields.iter().copied());
     }
-    if effects.expiry_set {
-        handle.schedule_field_expiry(key, true);
+    if !effects.expiry_set.is_empty() {
+        context.write_handle().schedule_field_expiry(key, true);
     }
     context.remove_if_empty(key);
 }
@@ -197,7 +199,7 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         let codes = request.fields().map(|field| code(time_of(hash, field)));
         return Ok(Reply::Array(codes.map(Reply::Int).collect()));
     }
-    let mut replies = Vec::new();
+    let (mut replies, mut effects) = (Vec::new(), ExpiryEvents::default());
     // Before cluster version 3 (the feature level that all nodes support), `HPERSIST` revived expired fields that the
     // leader had not removed yet. Log entries from those versions must replay with that bug.
     let revives = !context.version_at_least(version::THIRD);
@@ -205,15 +207,12 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
         for field in request.fields() {
             let time = time_of(&hash, field);
             replies.push(Reply::Int(code(time)));
+            effects.expiry_cleared.extend(time.flatten().map(|_| field));
             if time.is_some() || revives {
                 hash.set_expiry(field, None);
             }
         }
     }
-    let effects = ExpiryEvents {
-        expiry_cleared: true,
-        ..ExpiryEvents::default()
-    };
     finish_hash_update(context, key, &effects);
     Ok(Reply::Array(replies))
 }
@@ -260,7 +259,7 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
                 }
                 _ => {
                     hash.set_expiry(field, None);
-                    effects.expiry_cleared = true;
+                    effects.expiry_cleared.push(field);
                 }
             }
         }
@@ -303,6 +302,7 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         }
     }
     drop(hash);
+    context.sink.record_fields(key, request.fields());
     finish_hash_update(context, key, &effects);
     Ok(Reply::Int(1))
 }
@@ -328,6 +328,13 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
             hash.remove(field);
         }
     }
+    let removed = request
+        .fields()
+        .zip(&replies)
+        .filter(|(_, reply)| **reply != Reply::Null);
+    context
+        .sink
+        .record_fields(key, removed.map(|(field, _)| field));
     context.remove_if_empty(key);
     Ok(Reply::Array(replies))
 }
@@ -355,6 +362,9 @@ pub(in crate::command) fn remove_expired_fields(
     let mut handle = context.write_handle();
     handle.record_secondary_event(key, FIELD_EXPIRED_EVENT);
     handle.schedule_field_expiry(key, false);
+    context
+        .sink
+        .record_fields(key, expired.iter().map(Vec::as_slice));
     context.remove_if_empty(key);
     Ok(expired.len())
 }

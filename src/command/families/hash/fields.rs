@@ -41,12 +41,16 @@ fn set_fields(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<u
         fields.filter(|arg_index| set(hash, *arg_index)).count()
     };
     let key = args.get(1);
-    if let Some(mut hash) = context.change::<Hash>(key)? {
-        return Ok(fill(&mut hash));
-    }
-    let mut hash = Hash::default();
-    let added = fill(&mut hash);
-    context.set(key, hash.into_value(), 0);
+    let added = context.change::<Hash>(key)?.map(|mut hash| fill(&mut hash));
+    let added = added.unwrap_or_else(|| {
+        let mut hash = Hash::default();
+        let added = fill(&mut hash);
+        context.set(key, hash.into_value(), 0);
+        added
+    });
+    context
+        .sink
+        .record_fields(key, args.iter_from(2).step_by(2));
     Ok(added)
 }
 
@@ -62,6 +66,8 @@ pub(super) fn hsetnx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let mut hash = context.change_or_create(key, Hash::default)?;
     hash.remove_if_expired(field, now_ms);
     hash.insert(field, args.get(3), limits);
+    drop(hash);
+    context.sink.record_fields(key, [field]);
     Ok(Reply::Int(1))
 }
 
@@ -82,6 +88,7 @@ pub(super) fn hmget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
 
 pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
+    let mut removed_fields = context.sink.wants_fields().then(Vec::new);
     let Some(entry) = context.entry_mut(key) else {
         return Ok(Reply::Int(0));
     };
@@ -95,9 +102,14 @@ pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         hash.remove_if_expired(field, now_ms);
         hash.remove(field)
     });
+    let removed =
+        removed.inspect(|field| removed_fields.iter_mut().for_each(|all| all.push(*field)));
     let removed = removed.count();
     let is_empty = hash.is_empty();
     drop(hash);
+    context
+        .sink
+        .record_fields(key, removed_fields.into_iter().flatten());
     if is_empty {
         context.remove(key);
     }
@@ -132,6 +144,8 @@ pub(super) fn hincrby<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let mut hash = context.change_or_create(key, Hash::default)?;
     hash.remove_if_expired(field, now_ms);
     hash.insert(field, after.to_string().as_bytes(), limits);
+    drop(hash);
+    context.sink.record_fields(key, [field]);
     Ok(Reply::Int(after))
 }
 
@@ -159,5 +173,7 @@ pub(super) fn hincrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> 
     let mut hash = context.change_or_create(key, Hash::default)?;
     hash.remove_if_expired(field, now_ms);
     hash.insert(field, after.as_bytes(), limits);
+    drop(hash);
+    context.sink.record_fields(key, [field]);
     Ok(Reply::bulk_owned(after))
 }

@@ -184,12 +184,23 @@ fn sorted_replies<'k>(
     options: &SortOptions<'_>,
 ) -> Result<Vec<Reply<'k>>, Error> {
     let value = context.entry(key).map(|entry| entry.value());
+    let is_unsorted = options.by_pattern.is_some_and(|by| !by.contains(&b'*'));
+    // Of a list or sorted set that keeps its order, only the elements within `LIMIT` are read.
+    let needed = |len: usize| match (is_unsorted, options.range(len)) {
+        (false, _) => (0, len),
+        (true, range) if options.descending => (len - range.end, len - range.start),
+        (true, range) => (range.start, range.end),
+    };
     let mut elements: Vec<Cow<'k, [u8]>> = match value {
         None => Vec::new(),
-        Some(ValueRef::List(list)) => list.iter().map(Cow::Borrowed).collect(),
+        Some(ValueRef::List(list)) => {
+            let (start, end) = needed(list.len());
+            list.range(start, end).map(Cow::Borrowed).collect()
+        }
         Some(ValueRef::Set(set)) => set.iter().map(Member::to_bytes).collect(),
         Some(ValueRef::SortedSet(set)) => {
-            let members = set.range(0, set.len());
+            let (start, end) = needed(set.len());
+            let members = set.range(start, end);
             members.map(|(member, _)| Cow::Borrowed(member)).collect()
         }
         Some(_) => return Err(Error::WRONG_TYPE),
@@ -202,7 +213,7 @@ fn sorted_replies<'k>(
         // that order would be visible with `BY nosort`, or among elements with equal weights.
         elements.sort_unstable();
     }
-    if options.by_pattern.is_some_and(|by| !by.contains(&b'*')) {
+    if is_unsorted {
         if options.descending && (!is_set || needs_order) {
             elements.reverse();
         }
@@ -211,7 +222,11 @@ fn sorted_replies<'k>(
         elements = sort_elements(context, elements, by, options.alpha, options.descending)?;
     }
     let mut replies = Vec::new();
-    for element in &elements[options.range(elements.len())] {
+    let range = match is_unsorted && !is_set {
+        true => 0..elements.len(),
+        false => options.range(elements.len()),
+    };
+    for element in &elements[range] {
         if options.get_patterns.is_empty() {
             replies.push(Reply::Bulk(element.clone()));
         }

@@ -3,6 +3,9 @@
 const LRU_SECONDS_BITS: u32 = 24;
 const LFU_MINUTES_BITS: u32 = 16;
 
+/// The longest idle time that can be set. The LRU clock wraps around at 194 days.
+const IDLE_S_MAX: u64 = 190 * 86_400;
+
 /// A key's 24-bit access clock. After the eviction policy switches between LRU and LFU, its value is meaningless until
 /// the next access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,7 +14,7 @@ pub struct AccessClock(u32);
 impl AccessClock {
     /// An LRU clock for a key idle for `idle_s` seconds, as for `RESTORE` with `IDLETIME`.
     pub fn from_idle_time(now_ms: u64, idle_s: u64) -> AccessClock {
-        let seconds = (now_ms / 1000).wrapping_sub(idle_s.min((1 << LRU_SECONDS_BITS) / 2));
+        let seconds = (now_ms / 1000).wrapping_sub(idle_s.min(IDLE_S_MAX));
         AccessClock(seconds as u32 & ((1 << LRU_SECONDS_BITS) - 1))
     }
 

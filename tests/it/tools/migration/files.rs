@@ -261,4 +261,17 @@ fn keys_are_exported_as_json_lines() {
     for part in ["\"text\"", "\"some\"", "[\"a\",\"b\"]", "1.5"] {
         assert!(output.contains(part), "{part} in {output}");
     }
+    let folder = tempfile::tempdir().unwrap();
+    for (name, start) in [
+        ("x.jsonl", "{"),
+        ("X.NDJSON", "{"),
+        ("x.jsonl.rdb", "REDIS"),
+    ] {
+        let file = folder.path().join(name);
+        run_quorate(&["export", "--from", &from, path_str(&file)]).expect_success();
+        assert!(
+            std::fs::read(file).unwrap().starts_with(start.as_bytes()),
+            "{name}"
+        );
+    }
 }

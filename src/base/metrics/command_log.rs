@@ -1,21 +1,40 @@
-//! The slow log: commands that took longer than a threshold.
+//! The command logs: commands whose duration, request or reply exceeded a threshold.
 
 use std::collections::VecDeque;
 
-/// A command that was slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandLogKind {
+    /// The log that `SLOWLOG` shows.
+    Slow,
+    LargeRequest,
+    LargeReply,
+}
+
+impl CommandLogKind {
+    pub const ALL: [CommandLogKind; 3] = [Self::Slow, Self::LargeRequest, Self::LargeReply];
+
+    /// The name in `COMMANDLOG`.
+    pub fn name(self) -> &'static str {
+        ["slow", "large-request", "large-reply"][self as usize]
+    }
+}
+
+/// A command that was slow or large.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlowLogEntry {
+pub struct CommandLogEntry {
+    pub kind: CommandLogKind,
     pub id: u64,
     /// When the command ran, as a Unix time in seconds.
     pub time_s: u64,
-    pub duration_us: u64,
-    /// The command name and arguments, shortened by [`SlowLogEntry::truncate_args`].
+    /// Microseconds or bytes, depending on the log.
+    pub value: u64,
+    /// The command name and arguments, shortened by [`CommandLogEntry::truncate_args`].
     pub arguments: Vec<Vec<u8>>,
     pub client_address: String,
     pub client_name: Vec<u8>,
 }
 
-impl SlowLogEntry {
+impl CommandLogEntry {
     /// Copies a command's `count` arguments, which `argument_at` returns by index. As in Redis, too many or too long
     /// arguments are truncated. Only the retained bytes are copied.
     pub fn truncate_args<'w>(
@@ -43,21 +62,21 @@ impl SlowLogEntry {
     }
 }
 
-/// One core's slow log, of limited length.
+/// One core's part of a command log, of limited length.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct SlowLog {
-    entries: VecDeque<SlowLogEntry>,
+pub struct CommandLog {
+    entries: VecDeque<CommandLogEntry>,
 }
 
-impl SlowLog {
+impl CommandLog {
     /// Adds an entry, and keeps only the newest `len_max` entries.
-    pub fn push(&mut self, entry: SlowLogEntry, len_max: usize) {
+    pub fn push(&mut self, entry: CommandLogEntry, len_max: usize) {
         self.entries.push_front(entry);
         self.entries.truncate(len_max);
     }
 
     /// The entries, newest first.
-    pub fn entries(&self) -> impl Iterator<Item = &SlowLogEntry> {
+    pub fn entries(&self) -> impl Iterator<Item = &CommandLogEntry> {
         self.entries.iter()
     }
 
@@ -71,24 +90,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slow_log_is_bounded_and_truncates_arguments() {
-        let mut log = SlowLog::default();
-        for duration_us in 0..5 {
-            let arguments = SlowLogEntry::truncate_args(40, (32, 128), |_| &[b'x'; 200]);
-            let entry = SlowLogEntry {
-                id: duration_us,
+    fn a_log_is_bounded_and_truncates_arguments() {
+        let mut log = CommandLog::default();
+        for value in 0..5 {
+            let arguments = CommandLogEntry::truncate_args(40, (32, 128), |_| &[b'x'; 200]);
+            let entry = CommandLogEntry {
+                kind: CommandLogKind::Slow,
+                id: value,
                 time_s: 1,
-                duration_us,
+                value,
                 arguments,
                 client_address: String::new(),
                 client_name: Vec::new(),
             };
             log.push(entry, 3);
         }
-        let retained: Vec<(u64, u64)> = log
-            .entries()
-            .map(|entry| (entry.id, entry.duration_us))
-            .collect();
+        let retained: Vec<(u64, u64)> =
+            log.entries().map(|entry| (entry.id, entry.value)).collect();
         assert_eq!(retained, [(4, 4), (3, 3), (2, 2)]);
         let arguments = &log.entries().next().unwrap().arguments;
         assert_eq!(arguments.len(), 32);
