@@ -524,7 +524,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
                 let parts = [now_ms / 1000, now_ms % 1000 * 1000];
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
-            name if name.starts_with("command") => {
+            name if name == "command" || name.starts_with("command|") => {
                 command_at_version(args, self.context.catalog.version())?
             }
             _ if !self.context.version_at_least(version::SECOND) => {

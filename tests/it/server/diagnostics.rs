@@ -41,6 +41,10 @@ fn the_command_log_has_large_requests_and_replies_with_their_sizes() {
             ("COMMANDLOG RESET large-request", "OK"),
             ("COMMANDLOG LEN large-reply", ":3"),
             (
+                "EVAL return(redis.pcall('commandlog','len','slow')) 0",
+                "-ERR This Redis command is not allowed from script",
+            ),
+            (
                 "CONFIG SET commandlog-request-larger-than 70 commandlog-reply-larger-than -1",
                 "OK",
             ),
