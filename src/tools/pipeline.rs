@@ -21,6 +21,8 @@ const BATCHES_IN_FLIGHT_MAX: usize = 2;
 
 /// Error codes that abort the import, because all later commands would fail in the same way.
 const FATAL_ERRORS: &[&str] = &[
+    // With the space, since `BUSYKEY` concerns one key.
+    "BUSY ",
     "CLUSTERDOWN",
     "LOADING",
     "MISCONF",

@@ -316,7 +316,8 @@ mod tests {
         let slices = (0..5000).map(|_| compactor.run(MILLISECOND, SLICE_MIN, |_| false));
         let slices: Vec<u32> = slices.collect();
         assert_eq!(slices.iter().sum::<u32>(), whole);
-        assert!(slices.iter().all(|checks| *checks < 200), "{slices:?}");
+        // A step over buckets also takes the first step of each of their collections.
+        assert!(slices.iter().all(|checks| *checks < 2000), "{slices:?}");
     }
 
     #[test]

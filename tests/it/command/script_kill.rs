@@ -107,7 +107,13 @@ fn a_script_is_killed_from_any_member_and_the_replicas_agree() {
     ] {
         let (mut runner, mut other) = (cluster.connect(runs_on), cluster.connect(killed_from));
         start(&mut runner, &["EVAL", ENDLESS, "1", "k"]);
-        assert_eq!(kill(|| cluster.connect(killed_from), "SCRIPT KILL"), ok());
+        assert_eq!(
+            kill(
+                || cluster.endpoint(killed_from).open(TEST_TIMEOUT).unwrap(),
+                "SCRIPT KILL"
+            ),
+            ok()
+        );
         expect_killed(&mut runner);
         eventually("writes are served", || other.run("SET k v") == ok());
     }

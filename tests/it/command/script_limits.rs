@@ -138,6 +138,8 @@ fn an_endless_script_causes_no_election_and_no_error() {
         "1000",
         "--cluster-heartbeat-ms",
         "100",
+        "--busy-reply-threshold",
+        "0",
     ];
     let mut cluster = Cluster::on_loopback(3, 1, &timeouts).with_cores(&[1, 1, 3]);
     cluster.bootstrap(3);

@@ -49,7 +49,7 @@ fn clients_connect_over_the_unix_socket() {
         let mut tcp_client = server.client();
         let listed = tcp_client.run("CLIENT LIST").text();
         let is_local = |line: &&str| {
-            line.contains(&format!(" addr={path}:0 laddr={path}:0 ")) && line.contains(" flags=U ")
+            line.contains(&format!(" addr={path}:0 laddr={path}:0 ")) && line.contains(" flags=Ue ")
         };
         assert_eq!(listed.lines().filter(is_local).count(), 8, "{listed}");
         // Uses `redis-cli`, with a reply that is too large for one read.

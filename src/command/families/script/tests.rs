@@ -125,6 +125,7 @@ fn lua_engine_version_2_gives_the_recorded_table_addresses_and_work_counts() {
 const DISALLOWED_IN_SCRIPTS: &[&str] = &[
     "asking",
     "cluster|",
+    "commandlog|",
     "info",
     "lastsave",
     "lolwut",
