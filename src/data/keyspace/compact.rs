@@ -25,6 +25,9 @@ const SLICE_MIN: Duration = Duration::from_micros(20);
 /// The number of buckets that a slice visits between two clock reads.
 const BUCKETS_PER_STEP: usize = 8;
 
+/// After this many members, a step over buckets leaves their other collections to steps of their own.
+const MEMBER_CHECKS_PER_STEP: u64 = 8;
+
 /// How much time compaction may take.
 #[derive(Debug, Clone, Copy)]
 pub struct CompactionPace {
@@ -57,7 +60,7 @@ struct Pass {
     db: usize,
     /// The next bucket to visit in database `db`; `None` for its first.
     position: Option<BucketPosition>,
-    /// The unfinished large values of the buckets that were visited last, each with its cursor.
+    /// The unfinished collections of the buckets that were visited last, each with its cursor.
     large_values: Vec<(Box<[u8]>, usize)>,
     hits: u64,
     misses: u64,
@@ -125,20 +128,30 @@ impl Keyspace {
         let database = self.db_mut(pass.db);
         let (table, mut grown) = (&mut database.table, 0);
         let mut defrag = |slot: &mut OccupiedSlot<'_>, cursor| {
-            let hits_before = relocator.hits;
+            let (hits_before, checks_before) = (relocator.hits, relocator.hits + relocator.misses);
             let (delta_bytes, next_cursor) = slot.modify(|entry| entry.defrag(cursor, relocator));
             grown += delta_bytes;
-            (next_cursor, relocator.hits > hits_before)
+            let checks = relocator.hits + relocator.misses - checks_before;
+            (next_cursor, relocator.hits > hits_before, checks)
         };
         if let Some((key, cursor)) = pass.large_values.pop() {
             let slot = table.slot(table.hash(&key), &key);
-            let next_cursor = slot.and_then(|mut slot| defrag(&mut slot, cursor).0);
+            let (next_cursor, has_moved, _) =
+                slot.map_or((None, false, 0), |mut slot| defrag(&mut slot, cursor));
+            stats.key_hits += u64::from(cursor == 0 && has_moved);
+            stats.key_misses += u64::from(cursor == 0 && !has_moved);
             pass.large_values
                 .extend(next_cursor.map(|cursor| (key, cursor)));
         } else {
             let from = pass.position.unwrap_or_default();
+            let mut member_checks = 0;
             pass.position = table.for_each_in_buckets(from, BUCKETS_PER_STEP, |mut slot| {
-                let (next_cursor, has_moved) = defrag(&mut slot, 0);
+                if member_checks >= MEMBER_CHECKS_PER_STEP && slot.view().string().is_none() {
+                    return pass.large_values.push((slot.view().key().into(), 0));
+                }
+                let (next_cursor, has_moved, checks) = defrag(&mut slot, 0);
+                // The entry itself and a packed value take one check each.
+                member_checks += checks.saturating_sub(2);
                 stats.key_hits += u64::from(has_moved);
                 stats.key_misses += u64::from(!has_moved);
                 pass.large_values
@@ -304,7 +317,7 @@ mod tests {
     fn compaction_pauses_after_a_pass_that_moves_nothing() {
         let mut compactor = Compactor::new(Duration::ZERO);
         let mut run = |delay| compactor.run(delay, MILLISECOND, |_| false);
-        assert!((5000..200_000).contains(&run(Duration::ZERO)));
+        assert!((100_000..110_000).contains(&run(Duration::ZERO)));
         assert_eq!(run(COMPACTION_PAUSE), 0);
         assert!(run(MILLISECOND) >= 5000);
     }
@@ -316,8 +329,7 @@ mod tests {
         let slices = (0..5000).map(|_| compactor.run(MILLISECOND, SLICE_MIN, |_| false));
         let slices: Vec<u32> = slices.collect();
         assert_eq!(slices.iter().sum::<u32>(), whole);
-        // A step over buckets also takes the first step of each of their collections.
-        assert!(slices.iter().all(|checks| *checks < 2000), "{slices:?}");
+        assert!(slices.iter().all(|checks| *checks < 200), "{slices:?}");
     }
 
     #[test]
@@ -327,7 +339,7 @@ mod tests {
             let slices = (0..5000).map(|_| compactor.run(request, 200 * MICROSECOND, |_| true));
             let spent = check_cost * slices.sum::<u32>();
             let share = spent.div_duration_f64(spent + request * 5000);
-            assert!((0.2..0.27).contains(&share), "{check_cost:?}: {share}");
+            assert!((0.2..0.26).contains(&share), "{check_cost:?}: {share}");
         }
     }
 }
