@@ -173,3 +173,13 @@ fn an_address_with_a_control_character_is_rejected() {
     let error = parse_config(br#"announce-address "a\x1cb:1""#).unwrap_err();
     assert!(error.contains("cannot contain whitespace"), "{error}");
 }
+
+/// Release `d9f6588` accepts any integer for these settings.
+#[test]
+fn negative_command_log_settings_disable_the_log() {
+    let text = b"commandlog-reply-larger-than -2\ncommandlog-large-reply-max-len -1";
+    assert_eq!(
+        parse_config(text).unwrap().command_log_limits()[2],
+        (u64::MAX, 0)
+    );
+}

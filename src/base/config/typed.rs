@@ -523,7 +523,7 @@ impl Config {
         ]
         .map(|(threshold, len_max)| {
             let threshold = u64::try_from(self.int_value(threshold)).unwrap_or(u64::MAX);
-            (threshold, self.int_value(len_max) as usize)
+            (threshold, self.int_value(len_max).max(0) as usize)
         })
     }
 
