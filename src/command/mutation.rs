@@ -105,22 +105,22 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
 
 /// Flags the command at the start of `bytes` as accepted while the memory limit was exceeded.
 pub fn set_memory_full(bytes: &mut [u8]) {
-    if let Some(flag) = bytes.get_mut(9) {
-        *flag |= MEMORY_FULL_FLAG;
-    }
+    set_flag(bytes, MEMORY_FULL_FLAG);
 }
 
 /// Flags the command at the start of `bytes` as sent under `CLIENT NO-TOUCH`.
 pub fn set_no_touch(bytes: &mut [u8]) {
-    if let Some(flag) = bytes.get_mut(9) {
-        *flag |= NO_TOUCH_FLAG;
-    }
+    set_flag(bytes, NO_TOUCH_FLAG);
 }
 
 /// Flags the command at the start of `bytes` as a provisional script.
 pub fn set_provisional(bytes: &mut [u8]) {
-    if let Some(flag) = bytes.get_mut(9) {
-        *flag |= PROVISIONAL_FLAG;
+    set_flag(bytes, PROVISIONAL_FLAG);
+}
+
+fn set_flag(bytes: &mut [u8], flag: u8) {
+    if let Some(flags) = bytes.get_mut(9) {
+        *flags |= flag;
     }
 }
 

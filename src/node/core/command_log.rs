@@ -15,7 +15,7 @@ use crate::command::session::Session;
 use crate::command::{EXEC_ID, Flags, Group, Spec, custom, mutation, secret};
 use crate::net::resp::{Args, CommandCost, Error, request_bytes, request_bytes_bound};
 
-use super::hot_keys::{HotKeys, HotKeysChange, HotKeysReport, Load, Moment};
+use super::hot_keys::{HotKeys, HotKeysChange, HotKeysReport, Load, Timestamp};
 use super::message::Message;
 use super::outbox::Outboxes;
 
@@ -103,7 +103,7 @@ impl CostObservers {
     }
 
     /// See [`HotKeys::change`].
-    pub fn change_hot_keys(&mut self, change: HotKeysChange, at: Moment) -> Result<bool, Error> {
+    pub fn change_hot_keys(&mut self, change: HotKeysChange, at: Timestamp) -> Result<bool, Error> {
         let result = self.hot_keys.change(change, at);
         self.update_thresholds();
         result

@@ -27,17 +27,17 @@ pub enum HotKeysChange {
     Reset,
 }
 
-/// A moment of the session: the monotonic clock, the wall clock, and the process's CPU time until then.
+/// Readings of the monotonic clock, the wall clock, and the process's CPU time.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment {
+pub struct Timestamp {
     pub monotonic_ms: u64,
     pub unix_ms: u64,
     pub cpu: CpuInfo,
 }
 
-impl Moment {
-    pub fn now() -> Moment {
-        Moment {
+impl Timestamp {
+    pub fn now() -> Timestamp {
+        Timestamp {
             monotonic_ms: crate::base::clock::monotonic_ms(),
             unix_ms: crate::base::clock::now_ms(),
             cpu: CpuInfo::of_process(),
@@ -63,8 +63,8 @@ impl std::ops::AddAssign for Load {
 #[derive(Debug, Clone)]
 pub struct HotKeysSummary {
     pub options: Arc<HotKeysOptions>,
-    pub start: Moment,
-    pub end: Option<Moment>,
+    pub start: Timestamp,
+    pub end: Option<Timestamp>,
     pub all_slots: Load,
     pub selected_slots: Load,
     pub sampled: Load,
@@ -101,18 +101,18 @@ impl HotKeys {
             && let Some(duration_ms) = summary.options.duration_ms
             && monotonic_ms >= summary.start.monotonic_ms + duration_ms
         {
-            summary.end = Some(Moment {
+            summary.end = Some(Timestamp {
                 monotonic_ms: summary.start.monotonic_ms + duration_ms,
-                ..Moment::now()
+                ..Timestamp::now()
             });
         }
     }
 
-    /// Applies a change that a client requested `at` that moment. Returns `false` if there was no session to stop.
+    /// Applies a change that a client requested `at` that time. Returns `false` if there was no session to stop.
     ///
     /// # Errors
     /// A session is running, and the change is not a stop.
-    pub fn change(&mut self, change: HotKeysChange, at: Moment) -> Result<bool, Error> {
+    pub fn change(&mut self, change: HotKeysChange, at: Timestamp) -> Result<bool, Error> {
         // Judge by the request's time alone: cores notice the end of a `DURATION` at different times.
         let running = self
             .0

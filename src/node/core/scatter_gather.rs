@@ -27,7 +27,7 @@ use crate::psync::{ReplicaView, SyncOutput, SyncRequest};
 use crate::rt::mesh::Outbox;
 
 use super::admission::Pause;
-use super::hot_keys::{HotKeysChange, HotKeysReport, Moment};
+use super::hot_keys::{HotKeysChange, HotKeysReport, Timestamp};
 use super::message::{Mailbox, Message};
 use super::slot_scan::SlotScan;
 
@@ -65,7 +65,7 @@ pub enum CoreRequest {
     ResetCommandLog(CommandLogKind),
     /// What the core has measured for `HOTKEYS`.
     HotKeys,
-    ChangeHotKeys(HotKeysChange, Moment),
+    ChangeHotKeys(HotKeysChange, Timestamp),
     /// The core's `ACL LOG` entries.
     AclLog,
     ResetAclLog,

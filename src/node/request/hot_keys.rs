@@ -8,7 +8,7 @@ use crate::client::{Client, Flow, Request};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::core::hot_keys::{
-    HotKeysChange, HotKeysOptions, HotKeysReport, HotKeysSummary, Load, Moment,
+    HotKeysChange, HotKeysOptions, HotKeysReport, HotKeysSummary, Load, Timestamp,
 };
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 
@@ -63,7 +63,7 @@ fn change(
     engine.change_all_cores(
         client,
         request.id,
-        CoreRequest::ChangeHotKeys(change, Moment::now()),
+        CoreRequest::ChangeHotKeys(change, Timestamp::now()),
     )
 }
 
@@ -192,7 +192,7 @@ pub(super) fn report_reply<'r>(
         selected += summary.selected_slots;
         sampled += summary.sampled;
     }
-    let (is_active, end) = (end.is_none(), end.unwrap_or_else(Moment::now));
+    let (is_active, end) = (end.is_none(), end.unwrap_or_else(Timestamp::now));
     let has_slots = !options.slots.is_empty();
     let has_samples = has_slots && options.sample_ratio > 1;
     let int = |number: u64| Reply::Int(number as i64);

@@ -53,7 +53,7 @@ impl Lifecycle {
         }
     }
 
-    /// Runs `cleanup` just before the node counts as stopped, or now if that moment has passed.
+    /// Runs `cleanup` just before the node counts as stopped, or now if it already does.
     pub fn on_exit(&self, cleanup: Box<dyn FnOnce() + Send>) {
         let mut state = self.state.lock();
         if !state.has_cleaned_up {
