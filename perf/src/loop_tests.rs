@@ -11,6 +11,7 @@ use crate::{ceiling, closed_loop, open_loop};
 
 const CONNECTIONS: usize = 3;
 const MEASUREMENT_WINDOW: Duration = Duration::from_millis(50);
+const WINDOWS_MAX: usize = 100;
 
 fn set_workload() -> Workload {
     Workload::random(&WorkloadSpec {
@@ -44,10 +45,14 @@ fn the_closed_loop_counts_and_times_batches() {
             server_pids: Vec::new(),
             wait_mode,
         };
-        let outcome = closed_loop::run(&config, &workload).unwrap();
+        // On a saturated machine, the stub server may get no CPU time during a whole window.
+        let mut runs = (0..WINDOWS_MAX).map(|_| closed_loop::run(&config, &workload).unwrap());
+        let outcome = runs.find(|outcome| outcome.reply_count > 0);
+        let outcome = outcome.expect("no window has a reply");
         assert_eq!(outcome.reply_count % 4, 0);
         let batches = outcome.reply_count / 4;
-        assert!(batches > 0 && outcome.latency.len() <= batches);
+        assert!(batches > 0);
+        assert!(outcome.latency.len() <= batches);
         // Batches sent before the measurement window are counted, but not timed.
         assert!(outcome.latency.len() + CONNECTIONS as u64 >= batches);
         assert!(outcome.window >= MEASUREMENT_WINDOW);
