@@ -8,6 +8,10 @@ const WRITE_POSITION_MASK: u64 = (1 << WRITE_POSITION_BITS) - 1;
 /// recovery can equal one from after it only if a log entry has many writes.
 const GENERATION_OFFSET: u64 = (1 << 14) + 1;
 
+/// The amount that is added for each epoch of a key's slot. A move raises the epoch, and the key's version then comes
+/// from another log.
+const SLOT_EPOCH_OFFSET: u64 = (1 << 19) + 3;
+
 /// A key version, which sorts in log order. The upper 40 bits are the log index, and the lower 24 are the write's
 /// position within that entry. The keyspace and checkpoints store it as an opaque `u64`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,8 +34,10 @@ impl Version {
     /// depends on `generation`, which each recovery raises. The generation goes into the low bits, because Lua and
     /// JavaScript round large numbers.
     #[inline]
-    pub const fn client_visible_version(self, generation: u32) -> u64 {
-        self.0.wrapping_add(generation as u64 * GENERATION_OFFSET)
+    pub const fn client_visible_version(self, generation: u32, slot_epoch: u32) -> u64 {
+        self.0.wrapping_add(
+            generation as u64 * GENERATION_OFFSET + slot_epoch as u64 * SLOT_EPOCH_OFFSET,
+        )
     }
 
     #[inline]

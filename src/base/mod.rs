@@ -17,4 +17,6 @@ pub(crate) mod merge;
 pub mod metrics;
 pub(crate) mod shrink;
 pub mod slot;
+pub mod slot_owners;
+pub mod slot_set;
 pub(crate) mod sync;

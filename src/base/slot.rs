@@ -46,7 +46,7 @@ pub fn slots_of(shard: usize, shards: usize) -> impl Iterator<Item = Range<u16>>
     (0..SLOTS).step_by(stripe).map(range)
 }
 
-/// The slots that a Raft group serves. `start` never changes, and is the group's id.
+/// Consecutive slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotRange {
     pub start: u16,
@@ -101,7 +101,7 @@ pub enum Placement {
     #[default]
     Anywhere,
     Slot(u16),
-    /// The command changes state that all groups share, such as ACL users, so the group that owns slot 0 runs it.
+    /// The command changes state that all groups share, such as ACL users, so group 0 runs it.
     FirstGroup,
     /// No group can run the command, because its keys lie in several slots.
     CrossSlot,
@@ -122,12 +122,11 @@ impl Placement {
         }
     }
 
-    /// A slot that identifies the group that must run the command. `None` if any group or no group can.
+    /// The slot of the command's keys, if it has one.
     #[inline]
     pub fn slot(self) -> Option<u16> {
         match self {
             Placement::Slot(slot) => Some(slot),
-            Placement::FirstGroup => Some(0),
             _ => None,
         }
     }
@@ -138,11 +137,15 @@ impl Placement {
         matches!(self, Placement::CrossSlot | Placement::Unsupported(_))
     }
 
-    /// Whether the group that serves `slots` can run the command.
+    /// Whether group `group` can run the command, if it serves the slots for which `serves` is true.
     #[inline]
-    pub fn can_run_in_slots(self, slots: SlotRange) -> bool {
-        self.slot()
-            .map_or(self == Placement::Anywhere, |slot| slots.contains(slot))
+    pub fn can_run_in(self, group: u16, serves: impl FnOnce(u16) -> bool) -> bool {
+        match self {
+            Placement::Anywhere => true,
+            Placement::Slot(slot) => serves(slot),
+            Placement::FirstGroup => group == 0,
+            Placement::CrossSlot | Placement::Unsupported(_) => false,
+        }
     }
 }
 

@@ -150,6 +150,7 @@ fn read_row(reader: &mut ByteReader<'_>) -> Result<Row, DeserializeError> {
         5 => Table::Memory,
         6 => Table::Users,
         7 => Table::Partition,
+        8 => Table::Moves,
         46 => Table::Source,
         _ => return Err(DeserializeError("unknown table")),
     };

@@ -90,7 +90,7 @@ fn departure_row_name(address: &[u8]) -> Vec<u8> {
     [DEPARTED_NODE_PREFIX.as_bytes(), address].concat()
 }
 
-fn change_from_rows(rows: impl IntoIterator<Item = Row>) -> CatalogChange {
+pub(super) fn change_from_rows(rows: impl IntoIterator<Item = Row>) -> CatalogChange {
     CatalogChange {
         only_if_uninitialized: false,
         rows: rows.into_iter().collect(),
@@ -123,7 +123,7 @@ impl Catalog {
     /// The groups that may own some of this group's slots. A forced recovery assumed that they were down, and no node
     /// could confirm whether the split that created them had committed.
     pub fn missing_groups(&self) -> impl Iterator<Item = u16> {
-        let slots = self.slots();
+        let slots = self.home_range();
         self.rows_of(Table::Partition)
             .filter_map(|(name, _)| {
                 parse_number(name.strip_prefix(MISSING_GROUP_PREFIX.as_bytes())?)
@@ -140,7 +140,7 @@ impl Catalog {
     /// The split that this group coordinates and has neither committed nor aborted yet.
     pub fn undecided_split(&self) -> Option<SplitAttempt> {
         (self.partition_row_value(SPLIT_UNDECIDED_ROW) > 0).then(|| SplitAttempt {
-            group: self.slots().end,
+            group: self.home_range().end,
             epoch: self.split_epoch(),
         })
     }
@@ -149,7 +149,7 @@ impl Catalog {
     /// group owns its slots.
     pub fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
         let attempt = SplitAttempt {
-            group: self.slots().start,
+            group: self.group_id(),
             epoch: self.split_epoch(),
         };
         (self.partition_row_value(PENDING_END_SLOT_ROW) > 0)
@@ -162,7 +162,7 @@ impl Catalog {
             Some(_) => self.partition_row_value(RELEASED_END_SLOT_ROW),
             None => self.partition_row_value(PENDING_END_SLOT_ROW),
         };
-        let slots = self.slots();
+        let slots = self.home_range();
         SlotRange {
             end: slots.end.max(end as u16),
             ..slots
@@ -200,6 +200,9 @@ impl Catalog {
             number_row(EPOCH_ROW, attempt.epoch.into()),
             number_row(SPLIT_UNDECIDED_ROW, 1),
         ]);
+        change
+            .rows
+            .extend(self.rows_to_promise_moved_slots(attempt.group));
         Some(change)
     }
 
@@ -207,17 +210,21 @@ impl Catalog {
     /// unless the split entry of `attempt` has been applied and the split is undecided.
     pub fn change_to_await_slots(&self, attempt: SplitAttempt) -> Option<CatalogChange> {
         (self.undecided_split() == Some(attempt)).then(|| {
-            change_from_rows([
-                number_row(START_ROW, attempt.group.into()),
-                number_row(
-                    PENDING_END_SLOT_ROW,
-                    self.partition_row_value(RELEASED_END_SLOT_ROW),
-                ),
-                number_row(PARENT_ROW, self.slots().start.into()),
-                number_row(SPLIT_UNDECIDED_ROW, 0),
-                number_row(RELEASED_END_SLOT_ROW, 0),
-                number_row(PLANNED_GROUPS_ROW, 0),
-            ])
+            change_from_rows(
+                [
+                    number_row(START_ROW, attempt.group.into()),
+                    number_row(
+                        PENDING_END_SLOT_ROW,
+                        self.partition_row_value(RELEASED_END_SLOT_ROW),
+                    ),
+                    number_row(PARENT_ROW, self.group_id().into()),
+                    number_row(SPLIT_UNDECIDED_ROW, 0),
+                    number_row(RELEASED_END_SLOT_ROW, 0),
+                    number_row(PLANNED_GROUPS_ROW, 0),
+                ]
+                .into_iter()
+                .chain(self.rows_to_forget_ended_moves()),
+            )
         })
     }
 
@@ -231,7 +238,10 @@ impl Catalog {
         let left =
             addresses.map(|address| number_row(&departure_row_name(address), attempt.group.into()));
         (self.undecided_split() == Some(attempt)).then(|| {
-            change_from_rows(left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), attempt.commit_row()]))
+            change_from_rows(
+                left.chain([number_row(SPLIT_UNDECIDED_ROW, 0), attempt.commit_row()])
+                    .chain(self.rows_to_end_split(true)),
+            )
         })
     }
 
@@ -240,17 +250,21 @@ impl Catalog {
     pub fn change_to_abort_split(&self, attempt: SplitAttempt) -> Option<CatalogChange> {
         (self.undecided_split() == Some(attempt)).then(|| {
             let slots = self.claimed_slots();
-            let end = if slots == SlotRange::ALL {
+            let end = if slots == SlotRange::ALL && self.slot_owners().slots_of(slots).is_all() {
                 0
             } else {
                 slots.end
             };
-            change_from_rows([
-                number_row(END_ROW, end.into()),
-                number_row(SPLIT_UNDECIDED_ROW, 0),
-                number_row(RELEASED_END_SLOT_ROW, 0),
-                number_row(UNOWNED_KEYS_ROW, 0),
-            ])
+            change_from_rows(
+                [
+                    number_row(END_ROW, end.into()),
+                    number_row(SPLIT_UNDECIDED_ROW, 0),
+                    number_row(RELEASED_END_SLOT_ROW, 0),
+                    number_row(UNOWNED_KEYS_ROW, 0),
+                ]
+                .into_iter()
+                .chain(self.rows_to_end_split(false)),
+            )
         })
     }
 
@@ -261,12 +275,16 @@ impl Catalog {
         let (attempt, _) = self
             .awaited_split()
             .filter(|(attempt, _)| attempt.group == group)?;
-        Some(change_from_rows([
-            number_row(END_ROW, self.partition_row_value(PENDING_END_SLOT_ROW)),
-            number_row(PENDING_END_SLOT_ROW, 0),
-            number_row(PARENT_ROW, 0),
-            attempt.commit_row(),
-        ]))
+        Some(change_from_rows(
+            [
+                number_row(END_ROW, self.partition_row_value(PENDING_END_SLOT_ROW)),
+                number_row(PENDING_END_SLOT_ROW, 0),
+                number_row(PARENT_ROW, 0),
+                attempt.commit_row(),
+            ]
+            .into_iter()
+            .chain(self.rows_to_end_split(true)),
+        ))
     }
 
     /// The catalog change that gives up all slots from `attempt.group` upwards. Used when the new group already owns
@@ -277,18 +295,22 @@ impl Catalog {
         let is_inside = claimed.start < attempt.group && attempt.group < claimed.end;
         is_inside.then(|| match self.awaited_split() {
             Some(_) => change_from_rows([number_row(PENDING_END_SLOT_ROW, attempt.group.into())]),
-            None => change_from_rows([
-                number_row(END_ROW, attempt.group.into()),
-                number_row(RELEASED_END_SLOT_ROW, claimed.end.into()),
-                // If the row is already 2 (replicas may delete the keys of other groups), keep that value: replicas may
-                // already be deleting those keys, and their keyspaces differ until all have finished.
-                number_row(
-                    UNOWNED_KEYS_ROW,
-                    self.partition_row_value(UNOWNED_KEYS_ROW).max(1),
-                ),
-                number_row(SPLIT_UNDECIDED_ROW, 0),
-                attempt.commit_row(),
-            ]),
+            None => change_from_rows(
+                [
+                    number_row(END_ROW, attempt.group.into()),
+                    number_row(RELEASED_END_SLOT_ROW, claimed.end.into()),
+                    // If the row is already 2 (replicas may delete the keys of other groups), keep that value: replicas may
+                    // already be deleting those keys, and their keyspaces differ until all have finished.
+                    number_row(
+                        UNOWNED_KEYS_ROW,
+                        self.partition_row_value(UNOWNED_KEYS_ROW).max(1),
+                    ),
+                    number_row(SPLIT_UNDECIDED_ROW, 0),
+                    attempt.commit_row(),
+                ]
+                .into_iter()
+                .chain(self.rows_to_end_split(false)),
+            ),
         })
     }
 
@@ -332,8 +354,8 @@ mod tests {
     fn neither_group_serves_the_moving_slots_until_the_split_commits() {
         let parent = frozen_catalog();
         let child = apply_and_check_round_trip(&parent, parent.change_to_await_slots(FIRST_SPLIT));
-        assert_eq!(parent.slots().to_string(), "0-4999");
-        assert_eq!(child.slots().count(), 0);
+        assert_eq!(parent.home_range().to_string(), "0-4999");
+        assert_eq!(child.home_range().count(), 0);
         assert_eq!(child.awaited_split(), Some((FIRST_SPLIT, 0)));
         assert_eq!(
             [&parent, &child].map(|catalog| catalog.split_decision(FIRST_SPLIT)),
@@ -345,7 +367,7 @@ mod tests {
             parent.change_to_commit_split(FIRST_SPLIT, [&b"a:1"[..]].into_iter()),
         );
         let child = apply_and_check_round_trip(&child, child.change_to_take_ownership(5000));
-        assert_eq!(child.slots().to_string(), "5000-16383");
+        assert_eq!(child.home_range().to_string(), "5000-16383");
         assert!(parent.is_split_committed(FIRST_SPLIT) && child.is_split_committed(FIRST_SPLIT));
         assert!(
             parent.change_to_abort_split(FIRST_SPLIT).is_none()
@@ -374,7 +396,7 @@ mod tests {
         assert!(child.change_to_take_ownership(FIRST_SPLIT.group).is_none());
         assert_eq!(
             apply_and_check_round_trip(&child, child.change_to_take_ownership(9000))
-                .slots()
+                .home_range()
                 .to_string(),
             "9000-16383"
         );
@@ -444,7 +466,7 @@ mod tests {
                 &frozen_catalog(),
                 frozen_catalog().change_to_cede_slots(SplitAttempt { group, epoch: 3 }),
             );
-            assert_eq!(ceded.slots().to_string(), slots);
+            assert_eq!(ceded.home_range().to_string(), slots);
             assert!(ceded.undecided_split().is_none() && ceded.has_unowned_keys());
             assert!(
                 ceded
@@ -460,6 +482,6 @@ mod tests {
             restored.change_to_cede_slots(FIRST_SPLIT).is_none()
                 && restored.change_to_become_group(7000).is_none()
         );
-        assert_eq!(restored.slots().to_string(), "6000-16383");
+        assert_eq!(restored.home_range().to_string(), "6000-16383");
     }
 }

@@ -46,6 +46,8 @@ mod dropped_writes;
 mod handover;
 mod libraries;
 mod memory;
+mod move_records;
+mod moves;
 mod owned_slots;
 pub mod saved_users;
 mod scripts;
@@ -71,11 +73,14 @@ pub use change::{CatalogChange, Row};
 pub use dropped_writes::DroppedWrites;
 pub use handover::{SplitAttempt, SplitDecision};
 pub use libraries::{Function, Library};
+pub use move_records::{Import, Move, MovePhase};
+pub use owned_slots::ServedSlots;
 pub use scripts::Script;
-pub use settings::{ScriptLimits, UndeclaredKeys, version_of_setting};
+pub use settings::{MoveLimits, ScriptLimits, UndeclaredKeys, version_of_setting};
 pub use source::{Source, SourcePhase, SourcePosition};
 
 use code_index::CodeIndex;
+use move_records::Moves;
 use owned_slots::OwnedSlots;
 use settings::Settings;
 
@@ -98,6 +103,8 @@ pub enum Table {
     Users = 6,
     /// The hash slots that this Raft group serves, see `owned_slots.rs`. From cluster version 2 on.
     Partition = 7,
+    /// Slot moves between Raft groups, see `move_records.rs`. From cluster version 3 on.
+    Moves = 8,
     /// The `REPLICAOF` source, see `source.rs`.
     Source = 46,
 }
@@ -124,8 +131,8 @@ pub struct Catalog {
     script_data_bytes_max: Option<u64>,
     code: CodeIndex,
     source: Option<Source>,
-    /// The hash slots that this Raft group serves. `None` if the cluster is a single Raft group.
-    partition: Option<OwnedSlots>,
+    partition: OwnedSlots,
+    moves: Arc<Moves>,
     /// See [`Catalog::generation`].
     generation: u32,
     /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
@@ -147,7 +154,8 @@ impl Default for Catalog {
             script_data_bytes_max: None,
             code: CodeIndex::default(),
             source: None,
-            partition: None,
+            partition: OwnedSlots::default(),
+            moves: Arc::default(),
             generation: 0,
             users: OnceLock::new(),
             previous_users: None,
@@ -201,6 +209,7 @@ impl Catalog {
             return Ok(());
         }
         self.bump_revision(&mut change);
+        let changes_moves = change.rows.iter().any(|row| row.table == Table::Moves);
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);
         let mut next = Catalog {
             rows: self.rows.clone(),
@@ -214,6 +223,10 @@ impl Catalog {
         for row in change.rows {
             next.apply_row(row)?;
         }
+        next.moves = match changes_moves {
+            true => Arc::new(next.read_moves()?),
+            false => self.moves.clone(),
+        };
         next.parse_rows()?;
         next.version = next.version.max(self.version);
         *self = next;
@@ -282,6 +295,10 @@ impl Catalog {
     #[inline]
     pub fn redelivers_pops(&self) -> bool {
         self.settings.redelivers_pops && self.version >= version::THIRD
+    }
+
+    pub fn move_limits(&self) -> MoveLimits {
+        self.settings.moves
     }
 
     /// The policy for keys that a script does not declare.
@@ -384,6 +401,8 @@ impl Catalog {
                 Table::Memory => memory::is_known_row(name, value),
                 // `apply_row` has validated the code. ACL rules unknown to this build grant no permissions.
                 Table::Scripts | Table::Libraries | Table::Users => true,
+                // `read_moves` has validated these rows.
+                Table::Moves => true,
                 Table::Partition => owned_slots::is_known_row(name),
                 Table::Source => source::is_known_row(name),
             };

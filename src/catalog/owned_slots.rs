@@ -6,14 +6,16 @@
 //!
 //! | row | value (decimal) |
 //! |---|---|
-//! | `start`, `end` | The slot range that the group serves. Absent unless the cluster is partitioned. |
+//! | `start`, `end` | The group's home range (`base/slot_owners.rs`). Absent unless the cluster is partitioned. |
 //! | `released` | The end of the slot range that the group last gave away. Present until those keys are deleted. |
 //! | `unowned` | 1 while the group has unowned keys; 2 once replicas may delete them (from cluster version 3 on). |
 //! | `planned` | During bootstrap: the number of groups into which this group's slots must still be divided. |
 //! | `revision`, `flushed` | Version counters of the state that all groups share. See `shared.rs`. |
 //! | all other rows | The progress of a split or forced recovery. See `handover.rs`. |
 
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::key_version::Version;
+use crate::base::slot::{Placement, SlotRange, slot_of};
+use crate::base::slot_set::SlotSet;
 
 use super::{Catalog, CatalogChange, Row, Table, version};
 
@@ -39,12 +41,32 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
         || super::handover::is_known_row(name)
 }
 
-/// This group's slot range and the state of its unowned keys, parsed once because requests check them.
-#[derive(Debug, Clone, Copy)]
+/// This group's slots and the state of its unowned keys, parsed once because requests check them.
+#[derive(Debug, Clone, Default)]
 pub(super) struct OwnedSlots {
-    slots: SlotRange,
+    home_range: SlotRange,
+    owned: SlotSet,
+    /// `None` if the cluster is a single Raft group.
+    served: Option<ServedSlots>,
+    kept: SlotSet,
+    stores_foreign_keys: bool,
     has_unowned_keys: bool,
     may_drop_unowned_keys: bool,
+}
+
+/// What one of several groups may run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedSlots {
+    pub group: u16,
+    /// The group's slots, except those that a move has paused.
+    pub slots: SlotSet,
+}
+
+impl ServedSlots {
+    #[inline]
+    pub fn can_run(&self, placement: Placement) -> bool {
+        placement.can_run_in(self.group, |slot| self.slots.contains(slot))
+    }
 }
 
 /// The row update that stores `number` in decimal, or removes the row if `number` is 0.
@@ -72,48 +94,85 @@ impl Catalog {
     /// Whether the cluster has several groups, or is being bootstrapped with several.
     #[inline]
     pub fn is_partitioned(&self) -> bool {
-        self.partition.is_some()
+        self.partition.served.is_some()
     }
 
-    /// The slots that this group serves.
+    /// The slots that belong to this group unless they have moved. Only a split changes it.
     #[inline]
-    pub fn slots(&self) -> SlotRange {
-        self.partition
-            .map_or(SlotRange::ALL, |partition| partition.slots)
+    pub fn home_range(&self) -> SlotRange {
+        self.partition.home_range
     }
 
-    /// Whether this group still stores keys whose slots a split has moved to another group.
+    #[inline]
+    pub fn group_id(&self) -> u16 {
+        self.home_range().start
+    }
+
+    /// The slots that belong to this group, including those that a move has paused.
+    #[inline]
+    pub fn owned_slots(&self) -> &SlotSet {
+        &self.partition.owned
+    }
+
+    /// `None` unless the cluster is partitioned.
+    #[inline]
+    pub fn served_slots(&self) -> Option<&ServedSlots> {
+        self.partition.served.as_ref()
+    }
+
+    /// The slots on which commands run now.
+    #[inline]
+    pub fn active_slots(&self) -> &SlotSet {
+        self.served_slots()
+            .map_or(self.owned_slots(), |served| &served.slots)
+    }
+
+    /// The slots whose keys must not be dropped: the owned ones, and those of a move in either direction.
+    pub fn kept_slots(&self) -> &SlotSet {
+        &self.partition.kept
+    }
+
+    /// Whether this group still stores keys outside its [kept slots](Catalog::kept_slots).
     #[inline]
     pub fn has_unowned_keys(&self) -> bool {
-        self.partition
-            .is_some_and(|partition| partition.has_unowned_keys)
+        self.partition.has_unowned_keys
     }
 
-    /// Whether replicas may delete the keys of other groups, each at its own pace.
+    /// Whether replicas may delete those keys, each at its own pace.
     #[inline]
     pub fn may_drop_unowned_keys(&self) -> bool {
-        self.partition
-            .is_some_and(|partition| partition.may_drop_unowned_keys)
+        self.partition.may_drop_unowned_keys
     }
 
     /// The slots covered by the digests that replicas compare to detect divergence. Other groups' slots are excluded
     /// while replicas delete those keys at different speeds.
-    pub fn digest_slots(&self) -> SlotRange {
+    pub fn digest_slots(&self) -> SlotSet {
         match self.may_drop_unowned_keys() {
-            true => self.slots(),
-            false => SlotRange::ALL,
+            true => self.kept_slots().clone(),
+            false => SlotSet::all(),
         }
     }
 
-    /// Whether a locally stored key belongs to a slot that has moved to another group.
+    /// Whether a locally stored key belongs to another group.
     #[inline]
     pub fn is_unowned_key(&self, key: &[u8]) -> bool {
-        self.has_unowned_keys() && !self.slots().contains(slot_of(key))
+        self.partition.stores_foreign_keys && !self.owned_slots().contains(slot_of(key))
+    }
+
+    /// The version of `key` that clients see and `WATCH` compares, given the one in the keyspace.
+    #[inline]
+    pub fn client_visible_version(&self, key: &[u8], version: u64) -> u64 {
+        let owners = self.slot_owners();
+        let claim = (!owners.is_empty())
+            .then(|| owners.claim(slot_of(key)))
+            .flatten();
+        Version(version)
+            .client_visible_version(self.generation(), claim.map_or(0, |claim| claim.epoch))
     }
 
     /// The id of the group that last split off from this one. `None` once this group has deleted the keys that moved.
     pub fn last_child_group(&self) -> Option<u16> {
-        (self.partition_row_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.slots().end)
+        (self.partition_row_value(RELEASED_END_SLOT_ROW) > 0).then(|| self.home_range().end)
     }
 
     /// The number of groups into which cluster bootstrap must still divide this group; 1 once the bootstrap is
@@ -125,7 +184,7 @@ impl Catalog {
     /// The catalog change by which this group gives up all slots from `start` upwards, for a new group. `None` unless
     /// both the old and the new group would have slots.
     pub fn change_to_release_slots(&self, start: u16) -> Option<CatalogChange> {
-        let slots = self.slots();
+        let slots = self.home_range();
         let planned = self.planned_group_count() as u16 - 1;
         (slots.start < start && start < slots.end).then(|| {
             change_from_numbers([
@@ -158,7 +217,7 @@ impl Catalog {
         value.and_then(parse_number).unwrap_or(0)
     }
 
-    pub(super) fn read_partition(&self) -> Result<Option<OwnedSlots>, String> {
+    pub(super) fn read_partition(&self) -> Result<OwnedSlots, String> {
         let mut rows = self.rows_of(Table::Partition);
         let (start, end) = (
             self.partition_row_value(START_ROW),
@@ -171,14 +230,43 @@ impl Catalog {
             let what = "the catalog has a slot range that this build cannot read";
             return Err(format!("{what}: {}", version::ADVICE));
         }
-        Ok((end > 0).then(|| OwnedSlots {
-            slots: SlotRange {
-                start: start as u16,
-                end: end as u16,
-            },
-            has_unowned_keys: self.partition_row_value(UNOWNED_KEYS_ROW) > 0,
-            may_drop_unowned_keys: self.partition_row_value(UNOWNED_KEYS_ROW) > 1,
-        }))
+        if end == 0 {
+            return Ok(OwnedSlots::default());
+        }
+        let home_range = SlotRange {
+            start: start as u16,
+            end: end as u16,
+        };
+        let owned = match home_range.count() {
+            0 => SlotSet::empty(),
+            _ => self
+                .slot_owners()
+                .slots_of(home_range)
+                .difference(&self.slots_promised_to_split()),
+        };
+        let (mut slots, mut kept) = (owned.clone(), owned.clone());
+        if let Some(outgoing) = self.outgoing_move() {
+            kept = kept.union(&outgoing.slots);
+            if outgoing.phase.is_paused() {
+                slots = slots.difference(&outgoing.slots);
+            }
+        }
+        if let Some(import) = self.import() {
+            kept = kept.union(&import.slots);
+        }
+        let unowned = self.partition_row_value(UNOWNED_KEYS_ROW);
+        Ok(OwnedSlots {
+            home_range,
+            stores_foreign_keys: unowned > 0 || kept != owned,
+            owned,
+            served: Some(ServedSlots {
+                group: home_range.start,
+                slots,
+            }),
+            kept,
+            has_unowned_keys: unowned > 0,
+            may_drop_unowned_keys: unowned > 1,
+        })
     }
 }
 
@@ -217,8 +305,8 @@ mod tests {
         let parent =
             apply_and_check_round_trip(&unsplit, unsplit.change_to_release_slots(5000).unwrap());
         let child = apply_and_check_round_trip(&parent, parent.change_to_acquire_slots(5000));
-        assert_eq!(parent.slots().to_string(), "0-4999");
-        assert_eq!(child.slots().to_string(), "5000-16383");
+        assert_eq!(parent.home_range().to_string(), "0-4999");
+        assert_eq!(child.home_range().to_string(), "5000-16383");
         assert_eq!(
             (parent.last_child_group(), child.last_child_group()),
             (Some(5000), None)
@@ -233,7 +321,7 @@ mod tests {
         }
         assert_eq!(
             apply_and_check_round_trip(&parent, parent.change_to_acquire_slots(6000))
-                .slots()
+                .home_range()
                 .count(),
             0
         );
@@ -242,7 +330,7 @@ mod tests {
     #[test]
     fn each_bootstrap_split_decrements_the_planned_groups() {
         let three = apply_and_check_round_trip(&Catalog::default(), CatalogChange::plan_groups(3));
-        assert!(three.is_partitioned() && three.slots() == SlotRange::ALL);
+        assert!(three.is_partitioned() && three.home_range() == SlotRange::ALL);
         let two = apply_and_check_round_trip(&three, three.change_to_release_slots(10922).unwrap());
         let one = apply_and_check_round_trip(&two, two.change_to_release_slots(5461).unwrap());
         let child = apply_and_check_round_trip(&two, two.change_to_acquire_slots(10922));

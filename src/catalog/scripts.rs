@@ -51,6 +51,16 @@ impl Catalog {
         self.row(Table::Scripts, sha).and_then(Script::decode)
     }
 
+    /// The bodies of the scripts that `EVAL` has cached, which other groups may lack.
+    pub fn cached_scripts(&self) -> impl Iterator<Item = &[u8]> {
+        let scripts = self
+            .rows_of(Table::Scripts)
+            .filter_map(|(_, value)| Script::decode(value));
+        scripts
+            .filter(|script| !script.is_from_script_load)
+            .map(|script| script.body)
+    }
+
     /// The number of scripts and their total stored size, including row headers. O(n).
     pub fn script_stats(&self) -> (usize, usize) {
         let rows = self.rows_of(Table::Scripts);

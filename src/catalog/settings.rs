@@ -17,6 +17,24 @@ pub(super) struct Settings {
     pub eventually_consistent_db_mask: u16,
     pub min_durability: MinDurability,
     pub redelivers_pops: bool,
+    pub moves: MoveLimits,
+}
+
+/// The settings `slot-move-rate` and `slot-move-pause-max`.
+#[derive(Debug, Clone, Copy)]
+pub struct MoveLimits {
+    /// 0 means no limit.
+    pub bytes_per_s: u64,
+    pub pause_ms_max: u64,
+}
+
+impl Default for MoveLimits {
+    fn default() -> Self {
+        MoveLimits {
+            bytes_per_s: 0,
+            pause_ms_max: crate::base::limits::MOVE_PAUSE_MS_DEFAULT,
+        }
+    }
 }
 
 /// The `min-durability` setting. It has its own type because its default differs from that of `durability`.
@@ -184,6 +202,8 @@ const SETTINGS: &[Setting] = &[
         "set-max-listpack-value",
         encodings.set_listpack_value_len_max
     ),
+    numeric_setting!("slot-move-pause-max", moves.pause_ms_max),
+    numeric_setting!("slot-move-rate", moves.bytes_per_s),
     numeric_setting!(
         "stream-idmp-duration",
         encodings.stream_idempotency_window.duration_s
@@ -213,7 +233,12 @@ const SETTINGS_SINCE_V2: &[&str] = &[
 ];
 
 /// Settings added in cluster version 3.
-const SETTINGS_SINCE_V3: &[&str] = &["min-durability", "pop-redelivery"];
+const SETTINGS_SINCE_V3: &[&str] = &[
+    "min-durability",
+    "pop-redelivery",
+    "slot-move-pause-max",
+    "slot-move-rate",
+];
 
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {

@@ -1,7 +1,7 @@
 //! The *shared rows* of the catalog (the replicated state other than keys), which are the same in all Raft groups of a
 //! cluster: settings, ACL users, function libraries and scripts added by `SCRIPT LOAD`.
 //!
-//! Only the first group (the owner of slot 0) changes these rows, and it increments the row `revision` with each
+//! Only the first group (group 0) changes these rows, and it increments the row `revision` with each
 //! change. Every other group *mirrors* them: its leader sends hashes of its rows to the first group, gets back the rows
 //! that differ, and appends those to its own log. Scripts cached by `EVAL` are local to each group, but `SCRIPT FLUSH`
 //! removes them in all groups: the row `flushed` holds the revision of the last flush.
@@ -26,7 +26,7 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
             .and_then(Script::decode)
             .is_some_and(|script| script.is_from_script_load),
         Table::Partition => name == SCRIPT_FLUSH_REVISION_ROW,
-        Table::Cluster | Table::Memory | Table::Source => false,
+        Table::Cluster | Table::Memory | Table::Moves | Table::Source => false,
     }
 }
 
@@ -70,7 +70,7 @@ impl Catalog {
     /// If this is the first group and `change` touches a shared row, makes `change` also increment the revision.
     pub(super) fn bump_revision(&self, change: &mut CatalogChange) {
         if self.is_partitioned()
-            && self.slots().start == 0
+            && self.group_id() == 0
             && change.is_shared()
             && change.partition_row(REVISION_ROW).is_none()
         {
@@ -232,7 +232,7 @@ mod tests {
         );
         mirror_and_check(&first, &mut other);
         assert_eq!((other.script_stats().0, other.eviction().samples), (3, 9));
-        assert_eq!(other.slots().start, 100);
+        assert_eq!(other.group_id(), 100);
 
         first.apply_change(first.change_to_flush_scripts()).unwrap();
         store_script(&mut first, "newer", true);

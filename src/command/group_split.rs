@@ -4,7 +4,8 @@
 //!
 //! Numeric arguments are decimal. A `slice` argument selects a portion of the keyspace, as a range of scan positions.
 
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{CatalogChange, version};
 use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -100,9 +101,12 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
-/// Whether `spec` is one of the internal commands of this file or of `handover.rs`.
+/// Whether `spec` is one of the internal commands of this file, of `handover.rs` or of `moves.rs`.
 pub(super) fn is_partitioning_command(spec: &Spec) -> bool {
-    let mut specs = SPECS.iter().chain(super::handover::SPECS);
+    let mut specs = SPECS
+        .iter()
+        .chain(super::handover::SPECS)
+        .chain(super::moves::SPECS);
     specs.any(|known| known.id == spec.id)
 }
 
@@ -113,16 +117,16 @@ pub(super) fn parse_first_arg<N: TryFrom<i64>>(args: Args<'_>) -> Result<N, Erro
 }
 
 /// Parses the last argument as a range of scan positions.
-fn parse_scan_range(args: Args<'_>) -> Result<ScanOrderRange, Error> {
+pub(super) fn parse_scan_range(args: Args<'_>) -> Result<ScanOrderRange, Error> {
     ScanOrderRange::from_u64(parse_first_arg(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
 }
 
-/// Returns the group's slot range. Fails unless it ends at the slot given in argument 1, which means that the group has
-/// not split again since the command was proposed.
-fn slots_if_unchanged(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Error> {
-    let slots = context.latest_catalog().slots();
-    match slots.end == parse_first_arg::<u16>(args)? {
-        true => Ok(slots),
+/// Returns the slots whose keys stay. Fails unless the group's home range ends at the slot given in argument 1, which
+/// means that the group has not split again since the command was proposed.
+fn slots_if_unchanged(context: &Context<'_>, args: Args<'_>) -> Result<SlotSet, Error> {
+    let catalog = context.latest_catalog();
+    match catalog.home_range().end == parse_first_arg::<u16>(args)? {
+        true => Ok(catalog.kept_slots().clone()),
         false => Err(Error::from_static("ERR the group has split again")),
     }
 }
@@ -137,7 +141,11 @@ fn allow_dropping_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>)
 
 fn mark_unowned_keys_dropped<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     slots_if_unchanged(context, args)?;
-    context.change_catalog(CatalogChange::mark_unowned_keys_dropped())?;
+    let catalog = context.latest_catalog();
+    // A move leaves the home range as it is, so this command may be a late one from before the move.
+    if catalog.may_drop_unowned_keys() || !catalog.has_seen_moves() {
+        context.change_catalog(CatalogChange::mark_unowned_keys_dropped())?;
+    }
     Ok(Reply::Ok)
 }
 
@@ -162,7 +170,7 @@ fn drop_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     Ok(Reply::count(
         context
             .keyspace
-            .retain_slots(parse_scan_range(args)?, slots),
+            .retain_slots(parse_scan_range(args)?, &slots),
     ))
 }
 

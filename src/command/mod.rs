@@ -48,6 +48,7 @@ pub mod lua;
 #[cfg(test)]
 mod metadata_tests;
 mod missing;
+pub mod moves;
 mod multi_shard;
 pub mod mutation;
 mod nested;

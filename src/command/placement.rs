@@ -32,7 +32,7 @@ fn placement_of_non_single_key_command(spec: &Spec, args: Args<'_>) -> Placement
         }
         Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
-        _ if puts_elements_back(spec) => Placement::Anywhere,
+        _ if puts_elements_back(spec) || spec.id == super::moves::TAKE_ID => Placement::Anywhere,
         _ if spec.id == EXEC_ID => placement_of_transaction(args),
         _ if spec.id == ONCE_ID => placement_of_transaction(args.skip(RECEIPT_ARGUMENT_COUNT))
             .combine(Placement::Slot(slot_of(args.get(1)))),

@@ -19,6 +19,7 @@ use std::ops::RangeInclusive;
 
 use crate::base::limits::POP_RETURN_BYTES_MAX;
 use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
 use crate::data::keyspace::UnconfirmedPops;
 use crate::data::value::chunk::{CancelledPop, PopInfo, PopRecord, PopSource};
@@ -91,7 +92,7 @@ pub struct PopCutoffs {
 
 impl PopCutoffs {
     /// Whether `__redeliver` has anything to settle in the group that serves `slots`. O(pops).
-    pub fn is_any_overdue(self, pops: &UnconfirmedPops, slots: SlotRange) -> bool {
+    pub fn is_any_overdue(self, pops: &UnconfirmedPops, slots: &SlotSet) -> bool {
         let oldest_cancellation_ms = pops.oldest_cancellation_ms();
         oldest_cancellation_ms.is_some_and(|at_ms| at_ms <= self.drop_ms)
             || pops
@@ -252,7 +253,7 @@ fn put_back(
     goes_back: impl Fn(&PopInfo) -> Option<bool>,
 ) -> Vec<u64> {
     let catalog = context.latest_catalog();
-    let (slots, is_replica) = (catalog.slots(), catalog.has_active_source());
+    let (slots, is_replica) = (catalog.active_slots().clone(), catalog.has_active_source());
     let eventual_dbs = catalog.eventually_consistent_db_mask();
     let (mut ids, mut pushes) = (Vec::new(), Vec::new());
     for_each_shard(context, |pops| {
@@ -302,9 +303,23 @@ fn decode_ranges(bytes: &[u8]) -> Vec<RangeInclusive<u64>> {
 }
 
 fn check_slots(context: &Context<'_>, encoded_slots: &[u8]) -> Outcome<'static> {
-    let served = context.latest_catalog().slots();
-    let mut slots = encoded_slots.as_chunks().0.iter();
-    match slots.all(|slot| served.contains(u16::from_le_bytes(*slot))) {
+    let served = context.latest_catalog().active_slots();
+    let slots = Vec::from_iter(
+        encoded_slots
+            .as_chunks()
+            .0
+            .iter()
+            .map(|slot| u16::from_le_bytes(*slot)),
+    );
+    let span = |(first, last): (&u16, &u16)| {
+        SlotSet::from(SlotRange {
+            start: *first,
+            end: last.saturating_add(1),
+        })
+    };
+    let is_served =
+        |bounds| !context.latest_catalog().is_partitioned() || span(bounds).is_subset(served);
+    match slots.first().zip(slots.last()).is_none_or(is_served) {
         true => Ok(Reply::Ok),
         false => Err(SLOTS_MOVED_ERROR),
     }

@@ -18,6 +18,7 @@
 //! | 600-649 | scripts and functions |
 //! | 650-659 | HyperLogLog |
 //! | 660-679 | geo |
+//! | 680-699 | moving slots between Raft groups |
 //! | 700-749 | ACL users |
 //! | 760-769 | placeholders that represent custom commands in the Raft log |
 //! | 790-799 | replication from and to Redis |
@@ -59,6 +60,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     cluster::SPECS,
     group_split::SPECS,
     super::handover::SPECS,
+    super::moves::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use crate::base::key_version::Version;
 use crate::base::legacy::FIXED_REPLY_COMMAND_ID;
 use crate::catalog::{Catalog, version};
 use crate::command::session::WatchedKey;
@@ -237,7 +236,7 @@ pub fn run_transaction(
     args: Args<'_>,
     mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
 ) -> Reply<'static> {
-    let (mut unchanged, generation) = (true, context.catalog.generation());
+    let mut unchanged = true;
     for_each_watched_key(args.get(1), |db, key, version| {
         unchanged &= context.on_shard_of(key, |context| {
             let database = context.keyspace.db(db as usize);
@@ -245,7 +244,7 @@ pub fn run_transaction(
                 true => database.legacy_version_of(key, context.now_ms),
                 false => database.version_of(key, context.now_ms),
             };
-            Version(current).client_visible_version(generation) == version
+            context.catalog.client_visible_version(key, current) == version
         });
     });
     if !unchanged {
@@ -287,15 +286,15 @@ fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let version = Version(context.database().version_of(args.get(1), context.now_ms));
+    let version = context.database().version_of(args.get(1), context.now_ms);
     Ok(Reply::Int(
-        version.client_visible_version(context.catalog.generation()) as i64,
+        context.catalog.client_visible_version(args.get(1), version) as i64,
     ))
 }
 
 fn digest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let slots = context.latest_catalog().digest_slots();
-    let digest = context.keyspace.digest_of_slots(slots);
+    let digest = context.keyspace.digest_of_slots(&slots);
     Ok(match context.shard_count {
         1 => Reply::Raw(format!("+{digest}\r\n").into_bytes().into()),
         _ => Reply::bulk_owned(digest.to_bytes()),

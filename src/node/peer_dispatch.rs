@@ -53,9 +53,10 @@ impl PeerDispatcher {
             return ready(unsupported());
         };
         let (cluster, rpc) = (&self.cluster, &self.cluster.rpc);
+        let body = || request.slice(1..);
         match call {
             PeerCall::ForwardWrites | PeerCall::FenceWrites => {
-                rpc.handle_forward(from, request.slice(1..), None)
+                rpc.handle_forward(from, body(), None)
             }
             PeerCall::ForwardWritesPipelined => rpc.handle_pipelined_forward(from, request),
             PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
@@ -66,9 +67,9 @@ impl PeerDispatcher {
             PeerCall::SyncLog => Box::pin(rpc.acks.clone().handle_sync_request(request)),
             PeerCall::IsBusyWithScript => ready(rpc.handle_busy_query()),
             PeerCall::KillScripts => ready(rpc.handle_kill_scripts(&request[1..])),
-            PeerCall::RunOnLeader => rpc.handle_proxy(request.slice(1..), None),
+            PeerCall::RunOnLeader => rpc.handle_proxy(body(), None),
             PeerCall::RunOnLeaderWithId => {
-                rpc.with_call_id(request.slice(1..), |rest, id| rpc.handle_proxy(rest, id))
+                rpc.with_call_id(body(), |rest, id| rpc.handle_proxy(rest, id))
             }
             PeerCall::CallOutcome => ready(rpc.handle_outcome_query(&request[1..])),
 
@@ -77,18 +78,18 @@ impl PeerDispatcher {
                 Box::pin(cluster.clone().handle_admit(request))
             }
             PeerCall::ChangeMembership => {
-                Box::pin(cluster.clone().handle_change_membership(request.slice(1..)))
+                Box::pin(cluster.clone().handle_change_membership(body()))
             }
             PeerCall::LogEnd => ready(cluster.handle_log_end(&request)),
             PeerCall::ReachableMembers => ready(rpc.handle_reachability_query()),
-            PeerCall::AccessReport => ready(rpc.handle_access_report(request.slice(1..))),
+            PeerCall::AccessReport => ready(rpc.handle_access_report(body())),
             PeerCall::CheckpointTurn => ready(rpc.handle_checkpoint_turn(from, &request[1..])),
             PeerCall::IsMember => ready(cluster.handle_is_member(&request)),
             PeerCall::BootstrapPromise => Box::pin(cluster.clone().handle_promise(request)),
             PeerCall::HandoffOffer => Box::pin(cluster.clone().handle_handoff_offer()),
             PeerCall::SentinelReferral => ready(cluster.handle_sentinel_referral()),
 
-            PeerCall::PubSubMessages => rpc.relay.handle_published_messages(request.slice(1..)),
+            PeerCall::PubSubMessages => rpc.relay.handle_published_messages(body()),
             PeerCall::ChannelCounts => {
                 or_truncated_request_error(rpc.relay.handle_query(&request[1..]))
             }
@@ -98,9 +99,7 @@ impl PeerDispatcher {
             PeerCall::WaitForScriptMessages => {
                 or_truncated_request_error(rpc.relay.handle_after_script(&request[1..]))
             }
-            PeerCall::EventualConsistencySync => {
-                rpc.eventual.clone().serve(from, request.slice(1..))
-            }
+            PeerCall::EventualConsistencySync => rpc.eventual.clone().serve(from, body()),
 
             PeerCall::GroupReports => self.dispatch_group_call(&request, |groups, body| {
                 ready(groups.serve_gossip(&request, &body))
@@ -134,6 +133,7 @@ impl PeerDispatcher {
             PeerCall::SharedCatalog => {
                 self.dispatch_group_call(&request, |groups, _| ready(groups.serve_shared_catalog()))
             }
+            PeerCall::MoveSlots => self.dispatch_group_call(&request, Groups::serve_move_call),
             PeerCall::GroupReserved => {
                 self.dispatch_group_call(&request, |_, _| ready(unsupported()))
             }

@@ -116,7 +116,7 @@ pub fn replconf(
                 options.valkey_rdb_version = Some(version);
             }
         } else if args.is(index, REPLCONF_SLOTS_OPTION) {
-            let slots = catalog.slots().to_string();
+            let slots = catalog.owned_slots().to_string();
             return Some(Ok(Reply::bulk_owned(slots.into_bytes())));
         } else if args.is(index, EVENTUAL_DATABASES_QUERY) {
             let mut settings = catalog.settings();

@@ -7,7 +7,8 @@ use crate::base::clock;
 use crate::base::compat::REDIS_VERSION;
 use crate::base::error::Fatal;
 use crate::base::limits::RDB_PART_BYTES;
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, SourcePhase, version_of_setting};
 use crate::command::users;
 use crate::data::rdb::{
@@ -46,7 +47,7 @@ pub struct SnapshotJob {
     has_functions: bool,
     /// The Raft group's slots at the time of the request. The snapshot fails if the checkpoint records other slots in
     /// its catalog (the replicated state other than keys), which is read only after the keys.
-    slots: SlotRange,
+    slots: SlotSet,
 }
 
 /// Checks that the keyspace is complete enough to be sent as a snapshot.
@@ -69,7 +70,7 @@ impl SnapshotJob {
             destination,
             receiver,
             has_functions: catalog.libraries().next().is_some(),
-            slots: catalog.slots(),
+            slots: catalog.owned_slots().clone(),
         }
     }
 
@@ -146,7 +147,7 @@ impl SnapshotJob {
             ("ctime", &now_s),
             ("quorate-ver", env!("CARGO_PKG_VERSION")),
         ];
-        let has_all_slots = self.slots == SlotRange::ALL;
+        let has_all_slots = self.slots.is_all();
         let aux = &aux[usize::from(has_all_slots)..];
         let mut writer =
             FileWriter::new(RdbFormat::ForServer(self.receiver), self.has_functions, aux);
@@ -216,10 +217,10 @@ impl SnapshotJob {
     }
 
     fn write_catalog(&self, catalog: &Catalog, writer: &mut FileWriter) -> Result<(), Fatal> {
-        if catalog.slots() != self.slots {
-            let (before, after) = (self.slots, catalog.slots());
+        if *catalog.owned_slots() != self.slots {
+            let (before, after) = (&self.slots, catalog.owned_slots());
             return Err(Fatal::Setup(format!(
-                "the group was split meanwhile: its slots were {before}, and are {after}"
+                "the group was split meanwhile, or slots have moved: its slots were {before}, and are {after}"
             )));
         }
         // A replica may get an incomplete snapshot: the keys still loading from the `REPLICAOF` source follow in its

@@ -26,7 +26,13 @@ pub enum Guarantee {
     ReadIndex { committed: Position, index: u64 },
     /// A shard (keyspace partition) on a member of the Raft group `group` runs a command on the hash slot `slot`, after
     /// applying the log up to `index`.
-    ServesSlot { group: u16, slot: u16, index: u64 },
+    ServesSlot {
+        group: u16,
+        slot: u16,
+        slot_epoch: u32,
+        index: u64,
+        is_write: bool,
+    },
 }
 
 /// The contents of a membership log entry. Nodes are identified by their addresses.

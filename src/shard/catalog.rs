@@ -90,14 +90,16 @@ impl Shard {
     #[inline]
     pub(super) fn adopt_changed_catalog(&mut self, version: u64, host: &mut impl Host) {
         if let Some(catalog) = self.changed_catalog.take() {
-            let (before, after) = (self.catalog.slots(), catalog.slots());
-            if before != after {
-                host.on_slots_changed((version, self.id), before, after);
+            let has_new_slots = catalog.home_range() != self.catalog.home_range()
+                || catalog.owned_slots() != self.catalog.owned_slots();
+            if has_new_slots || catalog.slot_owners() != self.catalog.slot_owners() {
+                host.on_slots_changed((version, self.id), &self.catalog, &catalog);
             }
             if catalog.generation() != self.catalog.generation() {
                 host.on_forced_recovery((version, self.id), catalog.generation());
             }
-            if before != after || !catalog.may_drop_unowned_keys() {
+            if catalog.kept_slots() != self.catalog.kept_slots() || !catalog.may_drop_unowned_keys()
+            {
                 self.key_drop_progress = KeyDropProgress::default();
             }
             self.catalog = catalog;

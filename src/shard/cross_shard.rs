@@ -4,7 +4,6 @@
 
 use crate::base::limits::CROSS_SHARD_KEY_NS;
 use crate::base::slot::{ShardSet, shard_of, slot_of};
-use crate::command::group_split::FINISH_KEY_DROP_ID;
 use crate::command::{
     CATALOG_CHANGE_ID, Combine, KeyScope, Rng, Route, combine_replies, for_each_db_key, mutation,
     run_with_owned_reply,
@@ -213,7 +212,9 @@ impl Shard {
         if !self.lent_keys.is_empty() {
             return StepOutcome::Stalled;
         }
-        if command.spec.id == FINISH_KEY_DROP_ID && !self.drop_remaining_unowned_keys(host) {
+        if super::unowned::needs_finished_key_drop(command.spec)
+            && !self.drop_remaining_unowned_keys(host)
+        {
             return StepOutcome::Stalled;
         }
         if self.id != 0 {

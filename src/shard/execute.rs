@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
-use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::pops::{self, CANCELLED_ERROR};
@@ -39,8 +38,8 @@ pub trait Host: Listener {
     /// Forwards a command that did not run because another Raft group serves its hash slot. That group will reply.
     fn forward_misrouted(&mut self, _origin: usize, _forward: ForwardedCommand) {}
 
-    /// Called when a split of the Raft group changes the slots that this node serves.
-    fn on_slots_changed(&mut self, _at: ChangeOrigin, _before: SlotRange, _after: SlotRange) {}
+    /// Called when a split or a move changes the owner of slots.
+    fn on_slots_changed(&mut self, _at: ChangeOrigin, _before: &Catalog, _after: &Catalog) {}
 
     /// Called when the log entry of a forced recovery (after a loss of quorum) starts a new
     /// [generation](Catalog::generation).

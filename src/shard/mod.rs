@@ -53,7 +53,7 @@ pub use delivery::{
 pub use execute::Host;
 pub use install::InstallStep;
 pub use loan::{Loan, LoanId, ShardMessage};
-pub use ownership::ForwardedCommand;
+pub use ownership::{ForwardedCommand, Handback};
 pub use plan::{Plan, PlanOptions};
 pub use router::{Fences, Router};
 pub use snapshot::SnapshotStep;

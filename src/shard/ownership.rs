@@ -1,14 +1,14 @@
 //! Checks hash slot ownership when a command is applied, in a cluster whose slots are divided among several Raft
 //! groups.
 //!
-//! The node that accepts a command routes it, but a group split that moves its slot may commit before the command does.
+//! The node that accepts a command routes it, but a split or a move of its slot may commit before the command does.
 //! So every replica checks again at the command's log position. A command whose slot has moved changes nothing, and is
 //! returned to its client's node, which forwards it.
 
 use crate::base::config::Durability;
-use crate::base::slot::{Placement, SlotRange, slot_of};
+use crate::base::slot::{Placement, slot_of};
 use crate::command::{mutation, placement, placement_error};
-use crate::net::resp::encode_error;
+use crate::net::resp::{Span, encode_error};
 
 use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT};
 use super::execute::{Command, Host};
@@ -25,10 +25,28 @@ pub struct ForwardedCommand {
     /// `MOVED`.
     pub command: Vec<u8>,
     pub durability: Durability,
-    /// The Raft group that declined to run the command, if that group's split was not yet committed or aborted. If the
-    /// split is then aborted, the command must not run in that group, because later commands of the same connection may
-    /// already have run there.
-    pub returned_by_group: Option<u16>,
+    /// Set if this node's group declined the command during a split or a move that could still be aborted. The command
+    /// must then not run in that group, because later commands of the same connection may already have run there.
+    pub returned_by_group: Option<Handback>,
+}
+
+/// The group that declined a command, and its [pause count](crate::catalog::Catalog::pause_count) at that time.
+#[derive(Debug, Clone, Copy)]
+pub struct Handback {
+    pub group: u16,
+    pub pause_count: u64,
+}
+
+/// Where a command must run; `None` if it is malformed.
+#[inline]
+pub(super) fn placement_of(command: &Command<'_>, spans: &mut Vec<Span>) -> Option<Placement> {
+    Some(match command.spec.is_single_key() {
+        true => Placement::Slot(slot_of(mutation::first_argument(command.bytes)?)),
+        false => placement(
+            command.spec,
+            mutation::parse_args(command.bytes, command.header, spans)?,
+        ),
+    })
 }
 
 impl ForwardedCommand {
@@ -45,21 +63,11 @@ impl ForwardedCommand {
 }
 
 impl Shard {
-    /// Returns where the command must run, if that is outside `slots`.
+    /// Returns where a command of the current delivery must run, if that is not here.
     #[inline]
-    pub(super) fn placement_if_outside_slots(
-        &mut self,
-        command: &Command<'_>,
-        slots: SlotRange,
-    ) -> Option<Placement> {
-        let target = match command.spec.is_single_key() {
-            true => Placement::Slot(slot_of(mutation::first_argument(command.bytes)?)),
-            false => {
-                let args = mutation::parse_args(command.bytes, command.header, &mut self.spans)?;
-                placement(command.spec, args)
-            }
-        };
-        (!target.can_run_in_slots(slots)).then_some(target)
+    pub(super) fn placement_if_not_served(&mut self, command: &Command<'_>) -> Option<Placement> {
+        let served = self.served_slots.as_ref()?;
+        placement_of(command, &mut self.spans).filter(|target| !served.can_run(*target))
     }
 
     /// Rejects or forwards a command whose keys lie outside this group's slots.
@@ -86,6 +94,11 @@ impl Shard {
         }
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
         let is_local = args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
+        // A delivery's slots are those at its start, so the catalog may already serve the slot again.
+        let is_owned = target
+            .slot()
+            .is_some_and(|slot| self.catalog.owned_slots().contains(slot));
+        let may_return = is_owned || self.catalog.undecided_split().is_some();
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),
             false => ForwardedCommand {
@@ -95,21 +108,21 @@ impl Shard {
                 durability: command
                     .local_batch
                     .map_or(Durability::Low, BatchOrigin::durability),
-                returned_by_group: self
-                    .catalog
-                    .undecided_split()
-                    .map(|_| self.catalog.slots().start),
+                returned_by_group: may_return.then(|| Handback {
+                    group: self.catalog.group_id(),
+                    pause_count: self.catalog.pause_count(),
+                }),
             },
         };
         host.forward_misrouted(command.origin, forward);
     }
 
-    /// Unblocks the clients blocked on keys whose slots this group no longer serves.
+    /// Unblocks the clients blocked on keys whose slots this group no longer owns.
     pub fn unblock_clients_on_moved_slots(&mut self, host: &mut impl Host) {
-        let slots = self.catalog.slots();
+        let (group, slots) = (self.catalog.group_id(), self.catalog.owned_slots());
         let misplaced = |(id, waiter): (_, &Waiter)| {
             let target = placement_of_waiter(waiter);
-            (!target.can_run_in_slots(slots)).then_some((id, target))
+            (!target.can_run_in(group, |slot| slots.contains(slot))).then_some((id, target))
         };
         let mut ended: Vec<_> = self.waiting.waiters.iter().filter_map(misplaced).collect();
         ended.sort_unstable_by_key(|(id, _)| *id);
@@ -124,21 +137,36 @@ impl Shard {
     /// Tells the simulator the slot of a command that is about to run.
     pub(super) fn report_served_slot(&mut self, command: &Command<'_>) {
         use crate::raft::probe::{Guarantee, report};
-        let none = SlotRange { start: 0, end: 0 };
-        if let Some(Placement::Slot(slot)) = self.placement_if_outside_slots(command, none) {
-            let (group, index) = (self.catalog.slots().start, self.applied_index);
-            report(Guarantee::ServesSlot { group, slot, index });
+        if let Some(Placement::Slot(slot)) = placement_of(command, &mut self.spans) {
+            let (group, index) = (self.catalog.group_id(), self.applied_index);
+            let slot_epoch = self
+                .catalog
+                .slot_owners()
+                .claim(slot)
+                .map_or(0, |claim| claim.epoch);
+            let is_write = !command.caller.is_some_and(|caller| caller.is_read);
+            report(Guarantee::ServesSlot {
+                group,
+                slot,
+                slot_epoch,
+                index,
+                is_write,
+            });
         }
     }
 
     /// The slots that the group serves. `None` while a group split or cluster bootstrap is unfinished, or while this
     /// shard still stores a key of another group.
-    pub fn owned_slots_if_stable(&self) -> Option<SlotRange> {
-        let (catalog, slots) = (&self.catalog, self.catalog.slots());
+    pub fn owned_slots_if_stable(&self) -> Option<crate::base::slot_set::SlotSet> {
+        let (catalog, slots) = (&self.catalog, self.catalog.owned_slots());
+        let is_moving = catalog.outgoing_move().is_some() || catalog.import().is_some();
         let mut entries = self.keyspace.databases().flat_map(|db| db.table().iter());
         let is_clean = entries.all(|entry| slots.contains(slot_of(entry.key())));
-        (is_clean && !catalog.has_unowned_keys() && catalog.planned_group_count() == 1)
-            .then_some(slots)
+        (is_clean
+            && !is_moving
+            && !catalog.has_unowned_keys()
+            && catalog.planned_group_count() == 1)
+            .then(|| slots.clone())
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::delivery::Caller;
 use super::execute::{Command, Host};
+use super::ownership::placement_of;
 use super::router::Fences;
 use super::worker::Shard;
 
@@ -124,8 +125,9 @@ impl Shard {
             is_legacy: false,
             version: 0,
         };
-        if self.catalog.is_partitioned()
-            && let Some(placement) = self.placement_if_outside_slots(&command, self.catalog.slots())
+        if let Some(served) = self.catalog.served_slots()
+            && let Some(placement) = placement_of(&command, &mut self.spans)
+            && !served.can_run(placement)
         {
             return self.reject_or_forward_misrouted(&command, placement, host);
         }

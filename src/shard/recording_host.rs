@@ -2,7 +2,7 @@
 //! *waiter*).
 
 use crate::base::metrics::Timing;
-use crate::base::slot::SlotRange;
+use crate::catalog::Catalog;
 use crate::command::{ChangeOrigin, Fanout, Group, Listener, LongScript, PermissionDenial, Spec};
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
@@ -161,7 +161,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         }
     }
 
-    fn on_slots_changed(&mut self, origin: ChangeOrigin, before: SlotRange, after: SlotRange) {
+    fn on_slots_changed(&mut self, origin: ChangeOrigin, before: &Catalog, after: &Catalog) {
         self.host.on_slots_changed(origin, before, after);
     }
 

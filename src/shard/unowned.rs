@@ -1,4 +1,4 @@
-//! Deletes (*drops*) unowned keys in the background: those whose slots have moved to another Raft group in a split. The
+//! Deletes (*drops*) unowned keys in the background: those whose slots have gone to another Raft group. The
 //! deletion starts when the internal command `__allowdrop` is applied, and must be finished when `__dropped` is
 //! applied.
 //!
@@ -17,7 +17,10 @@ use crate::base::limits::{
     SLOT_CLEANUP_BURST_US_MAX, SLOT_CLEANUP_KEY_NS, SLOT_CLEANUP_STEP_KEYS,
     SLOT_CLEANUP_TIME_DIVISOR,
 };
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
+use crate::command::Spec;
+use crate::command::group_split::FINISH_KEY_DROP_ID;
+use crate::command::moves::ADOPT_OWNERS_ID;
 use crate::data::keyspace::UnownedKeysCursor;
 
 use super::execute::Host;
@@ -31,6 +34,12 @@ pub(super) struct KeyDropProgress {
     next_step_at: Option<Instant>,
 }
 
+/// Whether a shard must have dropped its unowned keys before it runs the command.
+#[inline]
+pub(super) fn needs_finished_key_drop(spec: &Spec) -> bool {
+    matches!(spec.id, FINISH_KEY_DROP_ID | ADOPT_OWNERS_ID)
+}
+
 impl Shard {
     /// Whether this shard may delete unowned keys and has not finished doing so.
     #[inline]
@@ -38,11 +47,11 @@ impl Shard {
         self.catalog.may_drop_unowned_keys() && !self.key_drop_progress.cursor.is_at_end()
     }
 
-    /// The slots of this node's Raft group, if this shard has no keys outside them.
-    pub fn slots_if_no_unowned_keys(&self) -> Option<SlotRange> {
+    /// The slots that this node's Raft group keeps, if this shard has no keys outside them.
+    pub fn slots_if_no_unowned_keys(&self) -> Option<SlotSet> {
         let is_clean =
             !self.catalog.has_unowned_keys() || self.key_drop_progress.cursor.is_at_end();
-        is_clean.then(|| self.catalog.slots())
+        is_clean.then(|| self.catalog.kept_slots().clone())
     }
 
     /// The time until the next deletion step is due. `None` if there is nothing to delete, or if the deletion must wait
@@ -102,7 +111,10 @@ impl Shard {
     }
 
     pub(super) fn run_key_drop_step(&mut self) {
-        let (cursor, slots) = (&mut self.key_drop_progress.cursor, self.catalog.slots());
+        let (cursor, slots) = (
+            &mut self.key_drop_progress.cursor,
+            self.catalog.kept_slots(),
+        );
         self.keyspace.unconfirmed_pops.retain_slots(slots);
         self.keyspace
             .drop_keys_outside_slots(cursor, slots, SLOT_CLEANUP_STEP_KEYS);

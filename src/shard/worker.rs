@@ -15,9 +15,8 @@ use hashbrown::HashSet;
 
 use crate::base::clock;
 use crate::base::config::EvictionOrder;
-use crate::base::slot::SlotRange;
-use crate::catalog::{Catalog, version};
-use crate::command::group_split::FINISH_KEY_DROP_ID;
+use crate::base::slot::slot_of;
+use crate::catalog::{Catalog, ServedSlots, version};
 use crate::command::{
     ConfinementCache, Context, KeyScope, Rng, Spec, by_id, custom, for_each_db_key,
     is_rejected_while_replicating, mutation,
@@ -38,7 +37,7 @@ use super::reads::DeferredRead;
 use super::router::Fences;
 use super::snapshot::RunningSnapshot;
 use super::subrequests::{SubrequestOutputs, SubrequestResults};
-use super::unowned::KeyDropProgress;
+use super::unowned::{KeyDropProgress, needs_finished_key_drop};
 use super::waiting::WaitState;
 
 /// One core's part of the keyspace, with the state needed to run commands on it in log order.
@@ -117,7 +116,7 @@ pub struct Shard {
     /// Client writes are then rejected by the rules of that version.
     cluster_version_if_replica: Option<u16>,
     /// The slots that this Raft group serves during the current delivery. `None` unless the cluster has several groups.
-    pub(super) served_slots: Option<SlotRange>,
+    pub(super) served_slots: Option<ServedSlots>,
     /// Set after a fatal error, such as a command in the log that this version cannot run. The node must stop.
     pub(super) fatal_error: Option<String>,
 }
@@ -318,7 +317,7 @@ impl Shard {
             number: index,
             limits_elements: self.catalog.version() >= version::THIRD,
         };
-        let mut digest = self.keyspace.sampled_digest(slice, slots, round);
+        let mut digest = self.keyspace.sampled_digest(slice, &slots, round);
         if self.id == 0 {
             digest += self.catalog.digest();
         }
@@ -357,8 +356,17 @@ impl Shard {
         let eviction = self.catalog.eviction();
         let rng = &mut self.rng;
         let next_seed = || rng.next_u64();
-        self.keyspace
-            .find_victims(&mut self.eviction_pool, eviction, search, now_ms, next_seed)
+        let served = self.catalog.served_slots();
+        let is_served =
+            |key: &[u8]| served.is_none_or(|served| served.slots.contains(slot_of(key)));
+        self.keyspace.find_victims(
+            &mut self.eviction_pool,
+            eviction,
+            search,
+            now_ms,
+            next_seed,
+            is_served,
+        )
     }
 
     /// Defragments memory by moving keys out of sparsely used allocator pages, for one slice.
@@ -504,7 +512,9 @@ impl Shard {
                 .catalog
                 .has_active_source()
                 .then(|| self.catalog.version());
-            self.served_slots = self.catalog.is_partitioned().then(|| self.catalog.slots());
+            if self.served_slots.as_ref() != self.catalog.served_slots() {
+                self.served_slots = self.catalog.served_slots().cloned();
+            }
         }
         if self.shards > 1 {
             return self.run_worklists(delivery, host);
@@ -520,7 +530,7 @@ impl Shard {
                 let Some((header, spec)) = self.decode(bytes) else {
                     return false;
                 };
-                if spec.id == FINISH_KEY_DROP_ID && !self.drop_remaining_unowned_keys(host) {
+                if needs_finished_key_drop(spec) && !self.drop_remaining_unowned_keys(host) {
                     return false;
                 }
                 let ordinals = (self.cursor.ordinal, self.cursor.write_ordinal);
@@ -531,10 +541,7 @@ impl Shard {
                     caller,
                     (header, spec, bytes),
                 );
-                match self
-                    .served_slots
-                    .and_then(|slots| self.placement_if_outside_slots(&command, slots))
-                {
+                match self.placement_if_not_served(&command) {
                     Some(placement) => self.reject_or_forward_misrouted(&command, placement, host),
                     None if self.is_write_on_replica(&command) => {
                         self.reject_write_on_replica(&command, host)

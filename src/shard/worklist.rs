@@ -182,9 +182,7 @@ impl Shard {
         let ordinals = (id.1, self.cursor.write_ordinal + item.writes_before);
         let command =
             Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
-        let misplaced = self
-            .served_slots
-            .and_then(|slots| self.placement_if_outside_slots(&command, slots));
+        let misplaced = self.placement_if_not_served(&command);
         if misplaced.is_some() || self.is_write_on_replica(&command) {
             // If another Raft group serves a slot, a single shard forwards all commands for that slot, so that they
             // stay in order.

@@ -57,11 +57,12 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut written = Vec::new();
     let from = arguments.endpoint(from)?;
     for mut source in SnapshotSource::connect_all(&from, arguments, &mut omissions)? {
-        let slots = source.group.slots;
-        match write_group_backup(&mut source, &location.for_group(slots), &mut omissions) {
+        let slots = source.group.slots.clone();
+        location.await_later_second(&slots);
+        match write_group_backup(&mut source, &location.for_group(&slots), &mut omissions) {
             Ok(name) => written.push((slots, name, source.may_lag)),
             Err(BackupError::Source(reason)) => {
-                omit_group(slots, reason, arguments, &mut omissions)?
+                omit_group(&slots, reason, arguments, &mut omissions)?
             }
             Err(BackupError::Target(reason)) => {
                 return Err(source.group.add_context(reason).into());
@@ -76,7 +77,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     for (slots, name, may_lag) in written {
         // A node without a quorum may have older data than the backups that pruning would remove.
         if let Some(keep) = keep.filter(|_| !may_lag) {
-            location.prune(slots, keep as usize, &name)?;
+            location.prune(&slots, keep as usize, &name)?;
         }
     }
     Ok(())

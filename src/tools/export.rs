@@ -9,11 +9,11 @@ use std::io::Write;
 use clap::Command;
 
 use crate::base::limits::RDB_PART_BYTES;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::data::rdb::{Converter, FileReader, Item, RdbDialect, RdbError, TargetServer};
 use crate::net::resp_client::RespClient;
 use crate::storage::backup_store::{
-    self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, subtract_slots,
+    self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD,
 };
 
 use super::arguments::Arguments;
@@ -83,7 +83,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         match source.sync(format != Format::Rdb(None) || source.may_need_valkey_rdb_format()) {
             Ok(version) => break version,
             Err(reason) => omit_group(
-                sources.remove(0).group.slots,
+                &sources.remove(0).group.slots,
                 reason,
                 arguments,
                 &mut omissions,
@@ -91,7 +91,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
     };
     let source = &mut sources[0];
-    let is_partitioned = source.group.slots != SlotRange::ALL;
+    let is_partitioned = !source.group.slots.is_all();
     // A file from quorate may contain types that are newer than the RDB version in its header. So only a file from
     // Redis or Valkey can skip the conversion based on that version.
     let loads_unchanged = |receiver: TargetServer| {
@@ -226,15 +226,15 @@ fn transcode_snapshots(
     let unwritable = |error: std::io::Error| format!("write failed: {error}");
     let mut progress = Progress::start("exporting", 0);
     let (mut out, mut written) = (Vec::new(), CopyStats::default());
-    let (mut covered, mut dialect) = (Vec::new(), RdbDialect::Redis);
+    let (mut missing, mut dialect) = (SlotSet::all(), RdbDialect::Redis);
     for (index, source) in sources.iter_mut().enumerate() {
         if index > 0
             && let Err(reason) = source.sync(false)
         {
-            omit_group(source.group.slots, reason, arguments, omissions)?;
+            omit_group(&source.group.slots, reason, arguments, omissions)?;
             continue;
         }
-        covered.push(source.group.slots);
+        missing = missing.difference(&source.group.slots);
         let corrupt = |damage| source.group.add_context(corrupt(damage));
         let mut reader: FileReader<&mut RespClient> =
             FileReader::new(&mut source.link.client).map_err(corrupt)?;
@@ -263,7 +263,7 @@ fn transcode_snapshots(
             progress.update(written.keys, written.bytes);
         }
     }
-    for slots in subtract_slots(SlotRange::ALL, &covered) {
+    for slots in missing.ranges() {
         let slots = slots.to_string();
         let missing = Item::Aux(MISSING_SLOTS_FIELD.as_bytes(), slots.as_bytes());
         encode(&missing, dialect, &mut out, omissions)?;

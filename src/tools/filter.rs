@@ -1,7 +1,8 @@
 //! Selects the keys to import by `--db`, `--match` and `--slots`. An import touches no other keys.
 
 use crate::base::glob::Pattern;
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 
 use super::arguments::Arguments;
 
@@ -10,8 +11,8 @@ pub struct Filter {
     databases: Vec<u64>,
     /// The `--match` pattern, as given and compiled.
     pattern: Option<(String, Pattern)>,
-    /// The hash slots to import from the file that is being read.
-    pub slots: SlotRange,
+    /// The hash slots to import from the file that is being read; `None` means all.
+    pub slots: Option<SlotSet>,
 }
 
 impl Filter {
@@ -32,7 +33,7 @@ impl Filter {
         };
         Ok(Filter {
             databases: databases?,
-            slots: SlotRange::ALL,
+            slots: None,
             pattern: arguments.value("--match").map(prepared).transpose()?,
         })
     }
@@ -62,7 +63,13 @@ impl Filter {
     pub fn matches(&self, db: u64, key: &[u8]) -> Result<bool, String> {
         match &self.pattern {
             _ if !self.matches_database(db) => Ok(false),
-            _ if self.slots != SlotRange::ALL && !self.slots.contains(slot_of(key)) => Ok(false),
+            _ if self
+                .slots
+                .as_ref()
+                .is_some_and(|slots| !slots.contains(slot_of(key))) =>
+            {
+                Ok(false)
+            }
             None => Ok(true),
             Some((_, pattern)) => pattern.matches(key).map_err(|error| error.0.to_string()),
         }

@@ -2,27 +2,28 @@
 //! cluster or server is treated as one group with all slots.
 
 use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::net::resp_client::{Endpoint, Info};
-use crate::storage::backup_store::{MISSING_SLOTS_FIELD, missing_slots, parse_slots};
+use crate::storage::backup_store::{MISSING_SLOTS_FIELD, missing_slots};
 
 use super::link::Link;
 use super::outcome::Omissions;
 
 /// The end of the error message when a group's slots are not the expected ones.
 pub const SLOTS_CHANGED_HINT: &str =
-    "the cluster was split meanwhile, or its nodes do not agree yet; try again";
+    "the cluster was split meanwhile, slots have moved, or its nodes do not agree yet; try again";
 
 /// A Raft group's slots, and the node of that group that the tool connects to.
 #[derive(Clone)]
 pub struct Group {
-    pub slots: SlotRange,
+    pub slots: SlotSet,
     pub endpoint: Endpoint,
 }
 
 impl Group {
     pub fn with_all_slots(endpoint: &Endpoint) -> Group {
         Group {
-            slots: SlotRange::ALL,
+            slots: SlotSet::all(),
             endpoint: endpoint.clone(),
         }
     }
@@ -35,7 +36,7 @@ impl Group {
         let (groups, missing) = Group::list_with_missing_slots(link)?;
         match missing.first() {
             None => Ok(groups),
-            Some(slots) => Err(unknown_owner_error(&link.endpoint, *slots)),
+            Some(slots) => Err(unknown_owner_error(&link.endpoint, slots)),
         }
     }
 
@@ -43,26 +44,32 @@ impl Group {
     ///
     /// # Errors
     /// If `CLUSTER SLOTS` fails, or the node reports two groups for a slot.
-    pub fn list_with_missing_slots(
-        link: &mut Link,
-    ) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
+    pub fn list_with_missing_slots(link: &mut Link) -> Result<(Vec<Group>, Vec<SlotSet>), String> {
         let seed = link.endpoint.clone();
-        let ranges = link.slot_ranges(&seed)?.into_iter();
-        let groups = ranges.map(|(first, last, host, port)| Group {
-            slots: SlotRange {
+        let mut groups: Vec<Group> = Vec::new();
+        for (first, last, host, port) in link.slot_ranges(&seed)? {
+            let slots = SlotSet::from(SlotRange {
                 start: first as u16,
                 end: last as u16 + 1,
-            },
-            endpoint: Endpoint {
-                host,
-                port,
-                ..seed.clone()
-            },
-        });
-        let groups: Vec<Group> = groups.collect();
-        let ranges: Vec<SlotRange> = groups.iter().map(|group| group.slots).collect();
-        let missing = missing_slots(&ranges).map_err(|twice| unknown_owner_error(&seed, twice))?;
-        Ok((groups, missing))
+            });
+            match groups
+                .iter_mut()
+                .find(|group| (&group.endpoint.host, group.endpoint.port) == (&host, port))
+            {
+                Some(group) => group.slots = group.slots.union(&slots),
+                None => groups.push(Group {
+                    slots,
+                    endpoint: Endpoint {
+                        host,
+                        port,
+                        ..seed.clone()
+                    },
+                }),
+            }
+        }
+        let missing = missing_slots(groups.iter().map(|group| &group.slots))
+            .map_err(|twice| unknown_owner_error(&seed, &twice))?;
+        Ok((groups, missing.ranges().map(SlotSet::from).collect()))
     }
 
     /// The groups to which an import writes.
@@ -93,8 +100,8 @@ impl Group {
     ///
     /// # Errors
     /// If the slot ranges differ.
-    pub fn check_slots(&self, found: SlotRange) -> Result<(), String> {
-        match found == self.slots {
+    pub fn check_slots(&self, found: &SlotSet) -> Result<(), String> {
+        match *found == self.slots {
             true => Ok(()),
             false => Err(format!(
                 "{} has slots {found}, not {}: {SLOTS_CHANGED_HINT}",
@@ -105,7 +112,7 @@ impl Group {
 
     /// Prefixes an error with this group's slots, if the cluster has several groups.
     pub fn add_context(&self, reason: String) -> String {
-        match self.slots == SlotRange::ALL {
+        match self.slots.is_all() {
             true => reason,
             false => format!("the group of slots {}: {reason}", self.slots),
         }
@@ -113,7 +120,7 @@ impl Group {
 }
 
 /// The error for slots that a node's slot map assigns to no group, or to two.
-pub fn unknown_owner_error(node: &Endpoint, slots: SlotRange) -> String {
+pub fn unknown_owner_error(node: &Endpoint, slots: &SlotSet) -> String {
     format!("{node} does not know which group serves slots {slots}: {SLOTS_CHANGED_HINT}")
 }
 
@@ -126,10 +133,10 @@ pub fn record_missing_slots(name: &[u8], value: &[u8], omissions: &mut Omissions
 }
 
 /// The slots of a quorate node's own group, from its `INFO cluster`.
-pub fn own_group_slots(info: &Info) -> Option<SlotRange> {
-    parse_slots(info.field("cluster_group_slots")?.as_bytes()).ok()
+pub fn own_group_slots(info: &Info) -> Option<SlotSet> {
+    info.field("cluster_group_slots")?.parse().ok()
 }
 
 pub fn is_partitioned(info: &Info) -> bool {
-    own_group_slots(info).is_some_and(|slots| slots != SlotRange::ALL)
+    own_group_slots(info).is_some_and(|slots| !slots.is_all())
 }

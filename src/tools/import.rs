@@ -9,7 +9,7 @@ use clap::Command;
 
 use crate::api::embed::Node;
 use crate::base::config::Durability;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::data::rdb::{Entry, Item, SkippedEntry};
 use crate::net::resp_client::{Endpoint, Url};
 use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
@@ -210,7 +210,7 @@ impl Source {
         if is_address {
             return Err(format!("{text}: no such file; a server is redis://{text}"));
         }
-        let parts = [(path.into(), SlotRange::ALL)];
+        let parts = [(path.into(), SlotSet::all())];
         Ok((Source::from_files(arguments, &parts)?, filter))
     }
 
@@ -220,12 +220,12 @@ impl Source {
     /// If a file is missing, corrupt or truncated.
     pub fn from_files(
         arguments: &Arguments,
-        parts: &[(PathBuf, SlotRange)],
+        parts: &[(PathBuf, SlotSet)],
     ) -> Result<Source, String> {
         let mut inputs = Vec::new();
         for (path, slots) in parts {
             for mut input in open_all(path)? {
-                input.slots = *slots;
+                input.slots = slots.clone();
                 inputs.push(input);
             }
         }
@@ -246,7 +246,7 @@ impl Source {
     }
 
     /// The slots that are loaded from each file.
-    pub fn slots_per_file(&self) -> &[Vec<SlotRange>] {
+    pub fn slots_per_file(&self) -> &[SlotSet] {
         match self {
             Source::Files(_, prescan) => &prescan.slots,
             Source::Live(_) => &[],
@@ -325,7 +325,7 @@ fn load_files(
     let (mut records, mut base_offset, mut confirmed) = (0u64, 0, 0);
     for (file, input) in inputs.iter().enumerate() {
         replay.start_file();
-        loader.filter.slots = input.slots;
+        loader.filter.slots = Some(input.slots.clone()).filter(|slots| !slots.is_all());
         base_offset += each_record(input, &mut |record, offset| {
             records += u64::from(record.counts_toward_progress());
             progress.update(records, base_offset + offset);

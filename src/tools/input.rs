@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::storage::backup_store;
 
 use super::manifest;
@@ -33,7 +33,7 @@ pub struct Input {
     /// Set for an AOF that a manifest lists. Any other empty input is an error.
     pub may_be_empty: bool,
     /// The slots to load from this file. Keys in other slots are skipped.
-    pub slots: SlotRange,
+    pub slots: SlotSet,
 }
 
 impl fmt::Display for Input {
@@ -72,7 +72,7 @@ impl Input {
             local_file: None,
             is_buffered_pipe: false,
             may_be_empty: false,
-            slots: SlotRange::ALL,
+            slots: SlotSet::all(),
         };
         if !backup_store::is_s3_url(path) {
             input

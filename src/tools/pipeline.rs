@@ -127,7 +127,7 @@ impl Pipeline {
         let mut groups = self.groups.iter().zip(infos);
         groups.try_for_each(|(group, info)| {
             own_group_slots(&Info::from_reply(&info))
-                .map_or(Ok(()), |slots| group.check_slots(slots))
+                .map_or(Ok(()), |slots| group.check_slots(&slots))
         })
     }
 
@@ -138,7 +138,11 @@ impl Pipeline {
             return 0;
         }
         let slot = slot_of(key);
-        self.groups.partition_point(|group| group.slots.end <= slot)
+        let index = self
+            .groups
+            .iter()
+            .position(|group| group.slots.contains(slot));
+        index.expect("the groups cover all slots")
     }
 
     /// Selects a database for the commands that follow. False if the server does not have it.

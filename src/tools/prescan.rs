@@ -5,14 +5,12 @@ use foldhash::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::limits::DATABASES;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::command::{KeyScope, resolve, runs_script};
 use crate::data::rdb::{Item, read_value};
 use crate::data::value::EncodingLimits;
 use crate::net::resp::{Args, parse_int};
-use crate::storage::backup_store::{
-    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, parse_slots, subtract_slots,
-};
+use crate::storage::backup_store::{MISSING_SLOTS_FIELD, SLOTS_FIELD, parse_slots};
 
 use super::input::Input;
 use super::loader::corrupt_value_error;
@@ -27,7 +25,7 @@ pub struct Prescan {
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
     /// The slot ranges to import from each file, in order. A single Raft group's snapshot or a partial export covers
     /// only some slots.
-    pub slots: Vec<Vec<SlotRange>>,
+    pub slots: Vec<SlotSet>,
     /// Whether any file contains AOF commands.
     pub has_commands: bool,
     /// The error message, if the last file is truncated.
@@ -61,8 +59,8 @@ impl Prescan {
                 return Err(format!("{truncation}, and it is not the last file"));
             }
             prescan.db = 0;
-            let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotRange::ALL);
-            let mut missing = Vec::new();
+            let (mut has_checksum, mut aux, mut slots) = (true, Vec::new(), SlotSet::all());
+            let mut missing = SlotSet::empty();
             prescan.total_bytes += each_record(input, &mut |record, offset| {
                 records += u64::from(record.counts_toward_progress());
                 progress.update(records, prescan.total_bytes + offset);
@@ -75,7 +73,7 @@ impl Prescan {
                         if name == SLOTS_FIELD.as_bytes() {
                             slots = range()?;
                         } else if name == MISSING_SLOTS_FIELD.as_bytes() {
-                            missing.push(range()?);
+                            missing = missing.union(&range()?);
                         }
                         aux.push((name.to_vec(), value.to_vec()));
                     }
@@ -90,8 +88,9 @@ impl Prescan {
                 }
                 Ok(())
             })?;
-            let held = common_slots(slots, input.slots).map(|held| subtract_slots(held, &missing));
-            prescan.slots.push(held.unwrap_or_default());
+            prescan
+                .slots
+                .push(slots.intersection(&input.slots).difference(&missing));
             if !aux.is_empty() && prescan.is_metadata_source(prescan.slots.len() - 1) {
                 prescan.aux = aux;
             }
@@ -106,7 +105,7 @@ impl Prescan {
     /// Whether to import the functions, users and settings of the file with this index. With one file per Raft group,
     /// only the first group's are authoritative.
     pub fn is_metadata_source(&self, file: usize) -> bool {
-        let start = |held: &[SlotRange]| held.first().map_or(u16::MAX, |slots| slots.start);
+        let start = |held: &SlotSet| held.first().unwrap_or(u16::MAX);
         let first_slot = start(&self.slots[file]);
         self.slots.iter().all(|other| first_slot <= start(other))
     }

@@ -7,13 +7,11 @@ use clap::Command;
 
 use crate::base::clock;
 use crate::base::limits::DATABASES;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
 use crate::catalog::directory::RESTORED_SLOTS_FILE;
 use crate::net::resp_client::{Endpoint, Reply};
-use crate::storage::backup_store::{
-    BackupMetadata, Location, missing_slots, parse_slots, subtract_slots,
-};
+use crate::storage::backup_store::{BackupMetadata, Location, missing_slots, parse_slots};
 use crate::storage::log::directory::replace_file;
 
 use super::arguments::Arguments;
@@ -54,7 +52,7 @@ fn define_arguments(command: Command) -> Command {
         option(
             "--slots",
             "FIRST-LAST",
-            "Only the keys of these slots; needs --dir",
+            "Only the keys of these slots, which may be several ranges between commas; needs --dir",
         ),
     ]))
 }
@@ -64,7 +62,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let open = || {
         let mut backups = Vec::new();
         for argument in &arguments.positional {
-            backups.extend(locate_backups(argument, wanted)?);
+            backups.extend(locate_backups(argument, wanted.as_ref())?);
         }
         let source = Source::from_files(arguments, &backups)?;
         // The files of a multi-part AOF are one backup.
@@ -73,13 +71,16 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         } else {
             source.slots_per_file().len()
         };
-        let held = source.slots_per_file()[..files].concat();
-        check_slot_coverage(&held, wanted.unwrap_or_default(), arguments)?;
+        check_slot_coverage(
+            &source.slots_per_file()[..files],
+            &wanted.clone().unwrap_or_default(),
+            arguments,
+        )?;
         Ok((source, Filter::from_arguments(arguments)?))
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (None, Some(directory)) => {
-            let recorded = wanted.filter(|_| !arguments.has(ALLOW_PARTIAL));
+            let recorded = wanted.as_ref().filter(|_| !arguments.has(ALLOW_PARTIAL));
             import_into_directory(arguments, &open, directory, &|target, aux, omissions| {
                 recorded.map_or(Ok(()), |slots| record_restored_slots(directory, slots))?;
                 apply_metadata(target, aux, omissions)
@@ -102,13 +103,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Records the restored slots in the directory, so that `--cluster-recover --as-group` can check that they match the
 /// slots of the group being recovered.
-fn record_restored_slots(directory: &str, slots: SlotRange) -> Result<(), String> {
+fn record_restored_slots(directory: &str, slots: &SlotSet) -> Result<(), String> {
     let text = slots.to_string();
     replace_file(Path::new(directory), RESTORED_SLOTS_FILE, text.as_bytes())
         .map_err(|error| format!("{directory}: {error}"))
 }
 
-fn requested_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
+fn requested_slots(arguments: &Arguments) -> Result<Option<SlotSet>, String> {
     let Some(text) = arguments.value("--slots") else {
         return Ok(None);
     };
@@ -125,19 +126,19 @@ fn requested_slots(arguments: &Arguments) -> Result<Option<SlotRange>, String> {
 
 /// Checks that the backups' slot ranges (`held`) cover every `wanted` slot exactly once.
 fn check_slot_coverage(
-    held: &[SlotRange],
-    wanted: SlotRange,
+    held: &[SlotSet],
+    wanted: &SlotSet,
     arguments: &Arguments,
 ) -> Result<(), String> {
-    missing_slots(held).map_err(|twice| {
+    let missing = missing_slots(held).map_err(|twice| {
         format!("two of the backups hold slots {twice}: name one for each group, all from the same side of a split")
     })?;
-    if held.is_empty() {
+    if missing.is_all() {
         return Err(format!(
             "no backup holds slots {wanted}; nothing was restored"
         ));
     }
-    for slots in subtract_slots(wanted, held) {
+    for slots in wanted.intersection(&missing).ranges() {
         if !arguments.has(ALLOW_PARTIAL) {
             return Err(format!(
                 "no backup holds slots {slots}; nothing was restored. Name a file for each group, or one from \
@@ -168,8 +169,8 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
 /// Resolves an argument to the file it names, or to the newest backups in a folder, with the slots to load from each.
 fn locate_backups(
     argument: &str,
-    wanted: Option<SlotRange>,
-) -> Result<Vec<(PathBuf, SlotRange)>, String> {
+    wanted: Option<&SlotSet>,
+) -> Result<Vec<(PathBuf, SlotSet)>, String> {
     let is_file = match Path::new(argument).metadata() {
         Ok(found) => !found.is_dir(),
         Err(_) => FILE_EXTENSIONS
@@ -177,7 +178,7 @@ fn locate_backups(
             .any(|extension| argument.ends_with(extension)),
     };
     if is_file || argument == "-" {
-        return Ok(vec![(argument.into(), wanted.unwrap_or_default())]);
+        return Ok(vec![(argument.into(), wanted.cloned().unwrap_or_default())]);
     }
     let location = Location::parse(argument)?;
     let newest = location.plan_restore(wanted, clock::now_ms() / 1000)?;
@@ -197,7 +198,7 @@ fn locate_backups(
         }
     }
     // The slots recorded in a file take precedence over its folder's name.
-    let part = |(path, slots)| (path, wanted.map_or(SlotRange::ALL, |_| slots));
+    let part = |(path, slots)| (path, wanted.map_or(SlotSet::all(), |_| slots));
     Ok(newest.files.into_iter().map(part).collect())
 }
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::command::session::EVENTUAL_DATABASES_QUERY;
 use crate::data::rdb::{FileReader, Item};
 use crate::net::resp_client::{Endpoint, Info, Reply, request_full_sync};
 use crate::psync::REPLCONF_SLOTS_OPTION;
-use crate::storage::backup_store::{SLOTS_FIELD, parse_slots};
+use crate::storage::backup_store::SLOTS_FIELD;
 
 use super::arguments::Arguments;
 use super::groups::{Group, unknown_owner_error};
@@ -32,9 +32,10 @@ const VALKEY_RELEASE: &str = "9.2.0";
 /// Bytes of an RDB file's magic and version.
 const HEADER_BYTES: usize = 9;
 
-/// The number of leading bytes to read so as to get the whole [`SLOTS_FIELD`]. Every snapshot of a quorate node is
-/// longer.
+/// The number of leading bytes to read so as to get a [`SLOTS_FIELD`] with one range. More than this
+/// follows that field in every snapshot of a quorate node.
 const SLOTS_HEADER_BYTES: usize = 48;
+const SLOTS_HEADER_BYTES_MAX: usize = 1024;
 
 /// The RDB type of a stream without entry counters and consumers' active times.
 const RDB_TYPE_STREAM_LISTPACKS: u8 = 15;
@@ -67,12 +68,12 @@ impl Product {
 /// # Errors
 /// Returns `reason` if `--allow-partial` was not given, or if this is the only group.
 pub fn omit_group(
-    slots: SlotRange,
+    slots: &SlotSet,
     reason: String,
     arguments: &Arguments,
     omissions: &mut Omissions,
 ) -> Result<(), String> {
-    if slots == SlotRange::ALL {
+    if slots.is_all() {
         return Err(reason);
     }
     if !arguments.has(ALLOW_PARTIAL) {
@@ -108,11 +109,13 @@ impl SnapshotSource {
         omissions: &mut Omissions,
     ) -> Result<Vec<SnapshotSource>, String> {
         let mut link = Link::connect(seed.clone(), TIMEOUT)?;
-        let slots = parse_slots(
-            link.call(&["REPLCONF", REPLCONF_SLOTS_OPTION, "?"])?
-                .bytes(),
-        );
-        if slots.unwrap_or_default() == SlotRange::ALL {
+        let reply = link
+            .call(&["REPLCONF", REPLCONF_SLOTS_OPTION, "?"])?
+            .into_result();
+        let slots = reply
+            .ok()
+            .and_then(|reply| reply.text().parse::<SlotSet>().ok());
+        if slots.unwrap_or_default().is_all() {
             return Ok(vec![SnapshotSource::new(
                 link,
                 Group::with_all_slots(seed),
@@ -122,8 +125,8 @@ impl SnapshotSource {
         let (groups, missing) = Group::list_with_missing_slots(&mut link)?;
         for slots in missing {
             omit_group(
-                slots,
-                unknown_owner_error(seed, slots),
+                &slots,
+                unknown_owner_error(seed, &slots),
                 arguments,
                 omissions,
             )?;
@@ -132,7 +135,7 @@ impl SnapshotSource {
         for group in groups {
             match SnapshotSource::connect_to_group(&group, omissions) {
                 Ok(source) => sources.push(source),
-                Err(reason) => omit_group(group.slots, reason, arguments, omissions)?,
+                Err(reason) => omit_group(&group.slots, reason, arguments, omissions)?,
             }
         }
         Ok(sources)
@@ -270,23 +273,35 @@ impl SnapshotSource {
         let with_endpoint =
             |reason: &dyn std::fmt::Display| format!("{}: {reason}", self.link.endpoint);
         request_full_sync(&mut self.link.client).map_err(|reason| with_endpoint(&reason))?;
-        let header_bytes = match self.product {
+        let mut header_bytes = match self.product {
             Product::Quorate => SLOTS_HEADER_BYTES,
             _ => HEADER_BYTES,
         };
-        while self.link.client.pending().len() < header_bytes {
-            self.link
-                .client
-                .fill()
-                .map_err(|error| with_endpoint(&error))?;
+        loop {
+            while self.link.client.pending().len() < header_bytes {
+                self.link
+                    .client
+                    .fill()
+                    .map_err(|error| with_endpoint(&error))?;
+            }
+            let header = FileReader::new(&self.link.client.pending()[..header_bytes]);
+            let mut header = header.map_err(|error| with_endpoint(&error))?;
+            let slots = match header.next_item() {
+                Ok(Item::Aux(name, slots)) if name == SLOTS_FIELD.as_bytes() => {
+                    String::from_utf8_lossy(slots).parse()?
+                }
+                // The field has several ranges, and ends later.
+                Err(_)
+                    if self.product == Product::Quorate
+                        && header_bytes < SLOTS_HEADER_BYTES_MAX =>
+                {
+                    header_bytes += SLOTS_HEADER_BYTES;
+                    continue;
+                }
+                _ => SlotSet::all(),
+            };
+            self.group.check_slots(&slots)?;
+            return Ok(header.version());
         }
-        let header = FileReader::new(&self.link.client.pending()[..header_bytes]);
-        let mut header = header.map_err(|error| with_endpoint(&error))?;
-        let slots = match header.next_item() {
-            Ok(Item::Aux(name, slots)) if name == SLOTS_FIELD.as_bytes() => parse_slots(slots)?,
-            _ => SlotRange::ALL,
-        };
-        self.group.check_slots(slots)?;
-        Ok(header.version())
     }
 }

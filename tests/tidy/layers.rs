@@ -15,7 +15,8 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ]),
     ("base::", &[
         "address build_info clock compat disk error escape glob key_version layout limits shrink slot sync",
-        "config legacy merge metrics",
+        "slot_set",
+        "config legacy merge metrics slot_owners",
     ]),
     ("net::", &["http_client resp", "tls", "discovery resp_client"]),
     ("data::", &["acl", "value", "keyspace rdb"]),

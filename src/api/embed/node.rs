@@ -191,7 +191,7 @@ impl Node {
 
     /// Whether this node's Raft group owns slot 0.
     pub(super) fn group_owns_slot_zero(&self) -> bool {
-        self.0.node_state.slots().start == 0
+        self.0.node_state.home_range().start == 0
     }
 
     /// Returns this node's view of the cluster, at most about 100 ms old: its id and role, the leader, and the members

@@ -105,3 +105,42 @@ pub const SPLIT_INCOMPATIBLE_COMMAND_NAMES_MAX: usize = 16;
 /// The percentage of `maxmemory` in use at which the server log recommends a split. The advice comes early because the
 /// new nodes must hold all the data before the split.
 pub const SPLIT_ADVICE_MEMORY_PERCENT: u64 = 70;
+
+/// The default of `slot-move-pause-max`. With the commits around it, it stays below the default `no-quorum-timeout`.
+pub const MOVE_PAUSE_MS_DEFAULT: u64 = 1000;
+
+/// One step of a slot move's export visits this many keys on each shard, or serializes this many bytes: about half a
+/// millisecond of work. The simulator has few keys, so its steps are small.
+pub const MOVE_STEP_KEYS: usize = if cfg!(feature = "sim") { 4 } else { 1024 };
+pub const MOVE_STEP_BYTES: usize = 256 * 1024;
+
+/// The most pieces of a move that the target has not acknowledged.
+pub const MOVE_PIECES_IN_FLIGHT_MAX: usize = 8;
+
+/// While a move scans the keyspace, keys that have changed since they were sent wait until their names take this much
+/// memory, so that a hot key is not sent at every step.
+pub const MOVE_CHANGED_BYTES_SOFT: u64 = 4 * 1024 * 1024;
+
+/// The limit on those names in one database of one shard, reached if the target is down. The copy then starts over.
+pub const MOVE_CHANGED_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A move pauses its slots once sending the changed keys takes no longer than this, or stops getting faster.
+pub const MOVE_CATCH_UP_MS_TARGET: u64 = 10;
+
+/// A move is aborted after this many passes over the changed keys that have not led to a handover.
+pub const MOVE_CATCH_UP_PASSES_MAX: usize = 30;
+
+/// A move is aborted when its copy has been started this often.
+pub const MOVE_ATTEMPTS_MAX: u32 = 10;
+
+/// The base timeout of one RPC of a move.
+pub const MOVE_CALL_TIMEOUT_MS: u64 = 2000;
+
+/// The longest that `RAFT MOVE` and `RAFT RETIRE` wait for one group, which may have to weigh all its keys.
+pub const MOVE_COMMAND_TIMEOUT_MS: u64 = 600_000;
+
+/// How many ended moves a group remembers.
+pub const MOVE_HISTORY_MAX: usize = 8;
+
+/// The most ranges that a move may leave a group with. Backup folders are named after them, within 255 bytes.
+pub const GROUP_RANGES_MAX: usize = 20;

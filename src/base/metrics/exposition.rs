@@ -8,6 +8,7 @@ use crate::base::slot::SLOTS;
 
 use super::histogram::Histogram;
 use super::snapshot::{Fields, MetricsSnapshot};
+use crate::base::slot_set::SlotSet;
 
 /// The range of base-2 exponents for the upper bounds of the histogram buckets, in nanoseconds. Every second exponent
 /// is used, which gives 1 us, 4 us, .. 17 s.
@@ -128,12 +129,36 @@ fn parse_raft_group_lines(cluster: &Fields) -> impl Iterator<Item = Fields> {
 }
 
 fn slot_count(group: &Fields) -> f64 {
-    let (first, last) = field_text(group, "slots")
-        .split_once('-')
-        .unwrap_or_default();
-    match (first.parse::<f64>(), last.parse::<f64>()) {
-        (Ok(first), Ok(last)) => last - first + 1.0,
-        _ => 0.0,
+    let slots = field_text(group, "slots").parse::<SlotSet>();
+    slots.map_or(0.0, |slots| slots.count() as f64)
+}
+
+fn write_move_metrics(page: &mut MetricsWriter, cluster: &Fields) {
+    let is_move = |name: &str| {
+        name.strip_prefix("cluster_move")
+            .is_some_and(|number| number.parse::<u16>().is_ok())
+    };
+    let lines = cluster.iter().filter(|(name, _)| is_move(name));
+    let moves: Vec<Fields> = lines.map(|(_, line)| parse_key_value_pairs(line)).collect();
+    for (name, help, field, scale) in [
+        (
+            "quorate_move_bytes",
+            "Bytes that a slot move has sent.",
+            "bytes",
+            1.0,
+        ),
+        (
+            "quorate_move_progress_ratio",
+            "The share of its copy that a slot move has done.",
+            "percent",
+            0.01,
+        ),
+    ] {
+        page.write_family_header(name, GAUGE, help);
+        for one in &moves {
+            let labels = ["source", "target", "phase"].map(|label| (label, field_text(one, label)));
+            page.write_sample(name, &labels, field_number(one, field) * scale);
+        }
     }
 }
 
@@ -319,7 +344,8 @@ fn write_raft_group_metrics(page: &mut MetricsWriter, cluster: &Fields) {
     #[rustfmt::skip]
     let plain = [
         ("groups", GAUGE, "Raft groups that share the slots.", "cluster_groups"),
-        ("own_group", GAUGE, "The id of this node's group, which is its first slot.", "cluster_group"),
+        ("moves", GAUGE, "Slot moves in progress.", "cluster_moves"),
+        ("own_group", GAUGE, "The id of this node's group, as in RAFT GROUPS.", "cluster_group"),
         ("crossslot_calls_total", COUNTER, "Commands over several slots, which a partitioned cluster refuses.", "cluster_crossslot_calls"),
     ];
     for (name, kind, help, field) in plain {
@@ -329,13 +355,15 @@ fn write_raft_group_metrics(page: &mut MetricsWriter, cluster: &Fields) {
     }
     type Value = fn(&Fields) -> f64;
     #[rustfmt::skip]
-    let gauges: [(&str, &str, Value); 5] = [
+    let gauges: [(&str, &str, Value); 6] = [
+        ("slot_ranges", "Ranges of slots of a group.", |group| field_text(group, "slots").split_terminator(';').count() as f64),
         ("slots", "Slots of a group.", slot_count),
         ("has_leader", "Whether a group has a leader with a quorum.", has_leader),
         ("members", "Members of a group.", |group| field_number(group, "members")),
         ("keys", "Keys of a group, in all databases.", |group| field_number(group, "keys")),
         ("bytes", "Bytes of a group's keys and values.", |group| field_number(group, "bytes")),
     ];
+    write_move_metrics(page, cluster);
     let groups: Vec<Fields> = parse_raft_group_lines(cluster).collect();
     for (name, help, value) in gauges {
         let name = format!("quorate_group_{name}");

@@ -112,7 +112,7 @@ impl InfoWriter {
 }
 
 /// Formats a size in Redis' human-readable form: `512B`, `1.50K`, `2.00M`.
-fn format_human_bytes(bytes: u64) -> String {
+pub fn format_human_bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     if bytes < 1024 {
         return format!("{bytes}B");

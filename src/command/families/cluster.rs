@@ -136,6 +136,33 @@ const RAFT_SUBCOMMANDS: &[Spec] = &[
             "Returns the groups of the cluster with their slots, members and sizes.",
         )
     },
+    Spec {
+        version: version::THIRD,
+        ..admin_spec(
+            535,
+            "raft|move",
+            -3,
+            "Moves slots to another group, or reports or aborts a move.",
+        )
+    },
+    Spec {
+        version: version::THIRD,
+        ..admin_spec(
+            536,
+            "raft|retire",
+            3,
+            "Removes a group without slots from the cluster, and stops its nodes.",
+        )
+    },
+    Spec {
+        version: version::THIRD,
+        ..admin_spec(
+            537,
+            "raft|slotsizes",
+            2,
+            "Returns the bytes in each slot of this node's group.",
+        )
+    },
     help_spec(532, "raft|help"),
 ];
 

@@ -14,6 +14,7 @@ use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{AccessClock, Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
+use super::export::ExportState;
 use super::table::{Hash64, OccupiedSlot, Table};
 use super::tombstones::{Tombstones, expired_version, later_version};
 
@@ -40,6 +41,8 @@ pub struct Database {
     pub(super) tombstones: Tombstones,
     /// The keys changed since the last checkpoint.
     pub(super) dirty_keys: DirtyKeys,
+    /// The export of a slot move, if any. It must be notified of every change to the table.
+    pub(super) export: ExportState,
     /// The copy-on-write snapshot of a running checkpoint, if any. It must be notified of every change to the table.
     pub(super) snapshot: Option<Box<DbSnapshot>>,
 }
@@ -62,6 +65,7 @@ impl Database {
             access_tracker: AccessTracker::default(),
             tombstones: Tombstones::default(),
             dirty_keys: DirtyKeys::default(),
+            export: ExportState::default(),
             snapshot: None,
         }
     }
@@ -249,6 +253,7 @@ impl Database {
             entry.modify(|entry| snapshot.before_change(hash, entry));
         }
         self.dirty_keys.record_change(hash, entry.view().version());
+        self.export.record(hash, key);
         let delta_bytes = self
             .access_tracker
             .touch_with_version(&mut entry, version, now_ms);
@@ -283,6 +288,7 @@ impl Database {
             snapshot.on_insert(hash, entry.view());
         }
         self.dirty_keys.record_insert(hash, entry.view().version());
+        self.export.record(hash, entry.view().key());
         self.heap_bytes += entry.view().allocated_bytes();
         let expires_at_ms = entry.view().expires_at_ms();
         self.table.insert_new(hash, entry);
@@ -293,6 +299,7 @@ impl Database {
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let mut entry = self.table.remove(hash, key)?;
+        self.export.record(hash, key);
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.before_change(hash, &mut entry);
         }
@@ -349,6 +356,7 @@ impl Database {
     /// Removes every key. O(1): a large table is freed in the background, once no checkpoint reads it.
     pub(super) fn clear(&mut self, version: u64) {
         self.tombstones.clear(version);
+        self.export.stop();
         self.dirty_keys.invalidate();
         (self.volatile_keys, self.expiry_ms_sum) = (0, 0);
         self.volatile_hashes = 0;

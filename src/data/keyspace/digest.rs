@@ -5,7 +5,8 @@
 //! position. A [`ScanOrderRange`] is a range of *scan positions*. A key's scan position is derived from its hash, and
 //! is the same on every node with any number of shards.
 
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::data::value::chunk::{self, Record};
 use crate::data::value::{Digest, SampleRound};
 
@@ -79,15 +80,16 @@ impl Keyspace {
     /// The digest of all entries. It includes expired entries that are not yet removed, so it depends only on the log,
     /// not on the time. Shard digests sum to the node's digest. O(bytes of the keyspace).
     pub fn digest(&self) -> Digest {
-        self.digest_of_slots(SlotRange::ALL)
+        self.digest_of_slots(&SlotSet::all())
     }
 
     /// Like [`Keyspace::digest`], but only of the keys in `slots`.
-    pub fn digest_of_slots(&self, slots: SlotRange) -> Digest {
+    pub fn digest_of_slots(&self, slots: &SlotSet) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
+        let is_in_slots = slot_filter(slots);
         for (db, database) in self.databases.iter().enumerate() {
             let entries = database.table().iter();
-            for entry in entries.filter(|entry| is_in_slots(*entry, slots)) {
+            for entry in entries.filter(|entry| is_in_slots(*entry)) {
                 digest += digest_of_entry(db as u8, entry, &mut bytes);
             }
         }
@@ -114,14 +116,15 @@ impl Keyspace {
     pub fn sampled_digest(
         &mut self,
         range: ScanOrderRange,
-        slots: SlotRange,
+        slots: &SlotSet,
         round: SampleRound,
     ) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
+        let is_in_slots = slot_filter(slots);
         let (first, last) = range.bounds();
         for (db, database) in self.databases.iter_mut().enumerate() {
             database.table.for_each_between(first, last, |mut entry| {
-                if !is_in_slots(entry.view(), slots) {
+                if !is_in_slots(entry.view()) {
                     return;
                 }
                 let expires_at_ms = entry.view().expires_at_ms();
@@ -143,8 +146,10 @@ impl Keyspace {
     }
 }
 
-fn is_in_slots(entry: EntryRef<'_>, slots: SlotRange) -> bool {
-    slots == SlotRange::ALL || slots.contains(slot_of(entry.key()))
+/// Tests whether an entry is in `slots`, without hashing its key if that has all.
+fn slot_filter(slots: &SlotSet) -> impl Fn(EntryRef<'_>) -> bool {
+    let is_all = slots.is_all();
+    move |entry| is_all || slots.contains(slot_of(entry.key()))
 }
 
 fn digest_of_entry(db: u8, entry: EntryRef<'_>, bytes: &mut Vec<u8>) -> Digest {
@@ -186,7 +191,7 @@ mod tests {
     fn range_digests_add_up_to_the_total_for_any_range_size() {
         for keys in [0, 1, 10, 5000] {
             let mut keyspace = populated_keyspace(keys);
-            let total = keyspace.sampled_digest(ScanOrderRange::ALL, SlotRange::ALL, ROUND);
+            let total = keyspace.sampled_digest(ScanOrderRange::ALL, &SlotSet::all(), ROUND);
             assert_eq!(total.entry_count(), keys);
             for prefix_bits in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut ranges) = (Digest::default(), Some(0), 0);
@@ -195,7 +200,7 @@ mod tests {
                     let finer = u8::from(ranges % 3 == 1 && prefix_bits > 0);
                     let range = ScanOrderRange::starting_at(at, prefix_bits + finer);
                     assert_eq!(ScanOrderRange::from_u64(range.to_u64()), Some(range));
-                    sum += keyspace.sampled_digest(range, SlotRange::ALL, ROUND);
+                    sum += keyspace.sampled_digest(range, &SlotSet::all(), ROUND);
                     start = range.end();
                     ranges += 1;
                 }
@@ -216,7 +221,7 @@ mod tests {
         let digests = |keyspace: &mut Keyspace| -> Vec<Digest> {
             ranges
                 .iter()
-                .map(|range| keyspace.sampled_digest(*range, SlotRange::ALL, ROUND))
+                .map(|range| keyspace.sampled_digest(*range, &SlotSet::all(), ROUND))
                 .collect()
         };
         let before = digests(&mut keyspace);

@@ -122,7 +122,8 @@ impl Keyspace {
         while let Some((record, _)) = reader.next_record()? {
             match record {
                 Record::Entry(stored) => {
-                    let (db, entry) = (checked_db_index(stored.db)?, decode_entry(&stored)?);
+                    let db = checked_db_index(stored.db)?;
+                    let entry = decode_entry_with(&stored, metadata_of(stored.head()))?;
                     self.databases[db].prefetch_bucket(stored.key);
                     pending.push((db, entry));
                     if pending.len() == PREFETCH_BATCH_LEN {
@@ -221,8 +222,10 @@ fn metadata_of(head: EntryHead<'_>) -> EntryMeta {
     }
 }
 
-fn decode_entry(record: &EntryRecord<'_>) -> Result<Entry, DeserializeError> {
-    let meta = metadata_of(record.head());
+pub(super) fn decode_entry_with(
+    record: &EntryRecord<'_>,
+    meta: EntryMeta,
+) -> Result<Entry, DeserializeError> {
     if let Some(bytes) = Value::string_from_serialized(record.value) {
         return Ok(Entry::from_string(record.key, bytes, meta));
     }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::base::limits::POP_BUFFER_SPARE_BYTES_MAX;
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::data::value::chunk::{self, CancelledPop, PopInfo, PopRecord};
 use crate::rt::memory::{ExemptBytes, round_up_to_size_class};
 
@@ -92,7 +93,7 @@ impl UnconfirmedPops {
     }
 
     /// Drops the pops of keys that now belong to another Raft group, which has its own copy of them.
-    pub fn retain_slots(&mut self, slots: SlotRange) {
+    pub fn retain_slots(&mut self, slots: &SlotSet) {
         self.remove(|pop| !slots.contains(slot_of(pop.key)));
     }
 

@@ -1,7 +1,8 @@
 //! Drops the keys of hash slots that another Raft group now serves.
 
 use crate::base::limits::DATABASES;
-use crate::base::slot::{SlotRange, slot_of};
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 
 use super::{Database, Keyspace, ScanOrderRange};
 
@@ -22,7 +23,7 @@ impl UnownedKeysCursor {
 impl Keyspace {
     /// Removes the keys in `slice`, a range of scan positions, whose hash slot is not in `slots`. Returns the number of
     /// keys visited.
-    pub fn retain_slots(&mut self, slice: ScanOrderRange, slots: SlotRange) -> usize {
+    pub fn retain_slots(&mut self, slice: ScanOrderRange, slots: &SlotSet) -> usize {
         let (mut visited, mut unowned) = (0, Vec::new());
         self.for_each_in_range(slice, |db, entry| {
             visited += 1;
@@ -40,7 +41,7 @@ impl Keyspace {
     pub fn drop_keys_outside_slots(
         &mut self,
         cursor: &mut UnownedKeysCursor,
-        slots: SlotRange,
+        slots: &SlotSet,
         count: usize,
     ) {
         let (mut visited, mut unowned) = (0, Vec::new());

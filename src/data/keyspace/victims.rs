@@ -87,8 +87,18 @@ impl EvictionPool {
 }
 
 impl Keyspace {
+    /// The database that holds key number `index`, if each database has `count` keys.
+    fn database_of_nth_key(&self, index: usize, count: impl Fn(&Database) -> usize) -> usize {
+        let mut before = 0;
+        let db = self.databases().position(|db| {
+            before += count(db);
+            index < before
+        });
+        db.unwrap_or(0)
+    }
+
     /// Selects keys whose eviction frees `search.bytes`. Gives up after sampling about [`EVICTION_SCAN_KEYS`] keys.
-    /// `next_seed` supplies random numbers.
+    /// `next_seed` supplies random numbers. Only keys for which `is_served` is true are selected.
     pub fn find_victims(
         &self,
         pool: &mut EvictionPool,
@@ -96,6 +106,7 @@ impl Keyspace {
         search: VictimSearch,
         now_ms: u64,
         mut next_seed: impl FnMut() -> u64,
+        is_served: impl Fn(&[u8]) -> bool,
     ) -> Victims {
         let mut victims = Victims::default();
         let Some(policy) = eviction.policy else {
@@ -118,12 +129,7 @@ impl Keyspace {
             budget = budget.saturating_sub(samples);
             // Pick a database with probability proportional to its key count.
             let (index, seed) = (next_seed() as usize % all, next_seed());
-            let mut before = 0;
-            let db = self.databases().position(|db| {
-                before += count(db);
-                index < before
-            });
-            let db = db.unwrap_or(0);
+            let db = self.database_of_nth_key(index, count);
             let database = self.db(db);
             for (sample_index, entry) in (0..).zip(database.sample(samples, policy.volatile, seed))
             {
@@ -132,6 +138,9 @@ impl Keyspace {
                     continue;
                 }
                 has_sampled_other_key = true;
+                if !is_served(entry.key()) {
+                    continue;
+                }
                 let candidate = Candidate {
                     score: eviction_score(
                         entry,

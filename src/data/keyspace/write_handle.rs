@@ -16,6 +16,7 @@ use super::database::{Database, is_volatile_hash};
 use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, size_delta};
+use super::export::ExportState;
 use super::table::{EntryPosition, Hash64, OccupiedSlot};
 use super::tombstones::expired_version;
 
@@ -41,6 +42,7 @@ pub struct EntryMut<'g> {
     snapshot: Option<&'g mut DbSnapshot>,
     access_tracker: &'g mut AccessTracker,
     dirty_keys: &'g mut DirtyKeys,
+    export: &'g mut ExportState,
     heap_bytes: &'g mut usize,
     volatile_hashes: &'g mut usize,
     sink: &'g mut ChangeSink,
@@ -118,6 +120,7 @@ impl<'g> WriteHandle<'g> {
             snapshot: database.snapshot.as_deref_mut(),
             access_tracker: &mut database.access_tracker,
             dirty_keys: &mut database.dirty_keys,
+            export: &mut database.export,
             heap_bytes: &mut database.heap_bytes,
             volatile_hashes: &mut database.volatile_hashes,
             sink: self.sink,
@@ -373,6 +376,7 @@ impl<'g> EntryMut<'g> {
         }
         self.dirty_keys
             .record_change(self.hash, self.entry.view().version());
+        self.export.record(self.hash, self.entry.view().key());
         let accesses = &mut self.access_tracker;
         let delta_bytes = accesses.touch_with_version(&mut self.entry, self.version, self.now_ms);
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);

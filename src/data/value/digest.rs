@@ -44,6 +44,11 @@ impl Digest {
         }
     }
 
+    /// The low bits of the sum. They add up as digests do.
+    pub fn short_sum(&self) -> u64 {
+        self.sum as u64
+    }
+
     pub fn entry_count(&self) -> u64 {
         self.entry_count
     }

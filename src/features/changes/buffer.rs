@@ -8,6 +8,7 @@ use crossbeam::channel::Sender;
 use crate::base::key_version::Version;
 use crate::base::limits::{CHANGE_FEED_PROGRESS_QUEUED_MAX, CHANGE_FEED_QUEUED_BYTES_MAX};
 use crate::base::slot::SlotRange;
+use crate::catalog::Catalog;
 
 use super::position::LogHistory;
 use super::writer::WriterMessage;
@@ -105,9 +106,35 @@ impl ChangeBuffer {
         changes.extend_from_slice(key);
     }
 
-    /// Records that a Raft group split, or its abort, changed this node's hash slots from `before` to `after`. `origin`
+    /// Records the splits and slot moves that lead from the catalog `before` to `after`.
+    pub fn record_new_owners(&mut self, origin: (u64, usize), before: &Catalog, after: &Catalog) {
+        let is_unified = !after.is_partitioned() && before.undecided_split().is_none();
+        if before.home_range() != after.home_range() && !is_unified {
+            self.record_split(origin, before.home_range(), after.home_range());
+        }
+        let (home, owners) = (after.home_range(), after.slot_owners());
+        let (had, has) = (before.slot_owners().slots_of(home), owners.slots_of(home));
+        for range in has.difference(&had).ranges() {
+            self.record(origin, 0, &format!("moved-in:{range}"), None);
+        }
+        let mut lost = had.difference(&has);
+        while let Some(claim) = lost.first().and_then(|slot| owners.claim(slot)) {
+            let given = owners.slots_where(|other| other.owner == claim.owner);
+            for range in lost.intersection(&given).ranges() {
+                self.record(
+                    origin,
+                    0,
+                    &format!("moved-out:{range}:{}", claim.owner),
+                    None,
+                );
+            }
+            lost = lost.difference(&given);
+        }
+    }
+
+    /// Records that a Raft group split, or its abort, changed this node's home range from `before` to `after`. `origin`
     /// is the version and shard, as in [`Self::record`].
-    pub fn record_split(&mut self, origin: (u64, usize), before: SlotRange, after: SlotRange) {
+    fn record_split(&mut self, origin: (u64, usize), before: SlotRange, after: SlotRange) {
         let name = match (after.start == before.start, after.end < before.end) {
             (false, _) => format!("group:{}", after.start),
             (true, true) => format!("split:{}", after.end),

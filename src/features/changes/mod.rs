@@ -72,7 +72,8 @@ pub struct Change {
     /// The database index, 0 to 15.
     pub database: u8,
     /// The changed key. `None` if the database was flushed (`flushdb`) or swapped (`swapdb`), if the Raft group gave
-    /// away its hash slots from `SLOT` on (`split:SLOT`), or if this node moved to the new group (`group:SLOT`).
+    /// away its hash slots from `SLOT` on (`split:SLOT`), if this node moved to the new group (`group:SLOT`), or if
+    /// slots moved (`moved-out:FIRST-LAST:GROUP`, `moved-in:FIRST-LAST`).
     pub key: Option<Vec<u8>>,
     /// The keyspace notification's event name (`set`, `del`, `expired`), or the command name if there is none, as for
     /// custom commands.

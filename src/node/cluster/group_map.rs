@@ -1,10 +1,11 @@
-//! A node's routing map of all groups of a partitioned cluster. Each Raft group serves one range of slots, and its id
-//! is the first slot of that range. A *split* creates a new group from the upper part of a group's range. A *report* is
+//! A node's routing map of all groups of a partitioned cluster. Each Raft group has a *home range* of slots, whose
+//! start is its id. A table of owners overrides that for the slots that have moved (`base/slot_owners.rs`).
+//! A *split* creates a new group from the upper part of a group's range. A *report* is
 //! a group's state, spread by gossip. A group's *epoch* is a generation number: a group that is created again under the
 //! same id, or recovered by force, gets a higher one (`raft/lineage.rs`).
 //!
 //! An outdated map costs an extra hop, never a wrong reply. Of two reports about a group, the higher epoch wins, and
-//! then the newer report. A group's slots extend to the next group's first slot.
+//! then the newer report. A group's home range extends to the next group's first slot.
 //!
 //! A split is *undecided* while it may still be aborted, and *final* once it has completed. A new group is gossiped and
 //! persisted only once its split is final, so an encoded map never lists a group that does not exist.
@@ -20,6 +21,9 @@
 //! | u64 | revision of the group's copy of the settings, users and scripts that all groups have in common |
 //! | u64 | ms since the group was last known to have a leader, or 2^64-1 if it never was |
 //! | u16 | number of members, which follow |
+//!
+//! Once slots have moved, the format version is 2. The table of owners then precedes the groups, and each group ends
+//! with its outgoing move, or an empty text. Both are texts after their length (u32).
 //!
 //! Each member is:
 //!
@@ -38,6 +42,8 @@ use bytes::{Buf, BufMut};
 use crate::base::clock;
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
+use crate::base::slot_owners::SlotOwners;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{SplitAttempt, SplitDecision};
 use crate::raft::{EPOCH_MAX, Member, SplitStep, display_term, encode_term, epoch_of};
 
@@ -45,6 +51,7 @@ use super::topology::GroupView;
 use super::view::{MemberView, address_of};
 
 const FORMAT_VERSION: u8 = 1;
+const FORMAT_VERSION_WITH_MOVES: u8 = 2;
 
 /// The groups by their ids. Empty in a cluster of one group.
 #[derive(Default)]
@@ -54,6 +61,19 @@ pub struct GroupMap {
     version: u64,
     /// The id of the group that the last split added, and the monotonic time at which it was added.
     newest_group: Option<(u16, u64)>,
+    owners: SlotOwners,
+    /// The slots that are routed to each group, as of `version`.
+    routed_slots: BTreeMap<u16, SlotSet>,
+    local_pause: Option<LocalPause>,
+}
+
+/// What this node's own log says of the slots that its group has paused, which is newer than any report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalPause {
+    pub group: u16,
+    pub slots: SlotSet,
+    /// See [`Catalog::pause_count`](crate::catalog::Catalog::pause_count).
+    pub count: u64,
 }
 
 impl GroupMap {
@@ -61,9 +81,80 @@ impl GroupMap {
         self.groups.is_empty()
     }
 
-    /// A counter that increases whenever a group is added, removed or replaced.
+    /// A counter that increases whenever the route of a slot may have changed.
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    fn on_routes_changed(&mut self) {
+        self.version += 1;
+        let slots = |id| (id, self.owners.slots_of(self.home_range_around(id)));
+        self.routed_slots = self.ids().map(slots).collect();
+    }
+
+    pub fn owners(&self) -> &SlotOwners {
+        &self.owners
+    }
+
+    /// Merges a table of owners, and forgets the groups that it retires.
+    pub fn merge_owners(&mut self, owners: &SlotOwners) {
+        if *owners == self.owners {
+            return;
+        }
+        let merged = self.owners.merged(owners);
+        if merged != self.owners {
+            self.groups.retain(|id, _| !merged.is_retired(*id));
+            self.owners = merged;
+            self.on_routes_changed();
+        }
+    }
+
+    pub fn set_local_pause(&mut self, pause: LocalPause) {
+        let is_news = self.local_pause.is_some() || pause.count > 0 || !pause.slots.is_empty();
+        if is_news && self.local_pause.as_ref() != Some(&pause) {
+            self.local_pause = Some(pause);
+            self.on_routes_changed();
+        }
+    }
+
+    pub fn local_pause_count(&self) -> u64 {
+        self.local_pause.as_ref().map_or(0, |pause| pause.count)
+    }
+
+    /// The group that `slot` is routed to.
+    #[inline]
+    pub fn owner_of(&self, slot: u16) -> u16 {
+        let claim = self.owners.claim(slot);
+        claim.map_or_else(|| self.home_range_around(slot).start, |claim| claim.owner)
+    }
+
+    /// Whether group `id` is handing `slot` over, and does not serve it meanwhile.
+    #[inline]
+    pub fn is_paused(&self, id: u16, slot: u16) -> bool {
+        match &self.local_pause {
+            Some(pause) if pause.group == id => pause.slots.contains(slot),
+            _ => self
+                .groups
+                .get(&id)
+                .and_then(|(group, _)| paused_slots(group))
+                .is_some_and(|slots| slots.contains(slot)),
+        }
+    }
+
+    /// The slots that are routed to group `id`.
+    pub fn routed_slots(&self, id: u16) -> SlotSet {
+        let unknown = || match self.groups.is_empty() {
+            true => SlotSet::all(),
+            false => self.owners.slots_of(SlotRange {
+                start: id,
+                end: if id == 0 {
+                    self.home_range_around(0).end
+                } else {
+                    id
+                },
+            }),
+        };
+        self.routed_slots.get(&id).cloned().unwrap_or_else(unknown)
     }
 
     /// Adds the group that is being split and the group that the split creates, unless the map already has them.
@@ -104,23 +195,29 @@ impl GroupMap {
             group.is_undecided &= decision.is_none();
             decision != Some(SplitDecision::Aborted)
         });
-        self.version += (before - self.groups.len()) as u64;
+        if before != self.groups.len() {
+            self.on_routes_changed();
+        }
     }
 
     /// Empties the map if only group 0 is left in it, as after the first split was aborted.
     pub fn clear_if_single_group(&mut self) {
         if self.ids().eq([0]) {
             self.groups.clear();
-            self.version += 1;
+            self.on_routes_changed();
         }
     }
 
     /// Stores a report, unless a newer one is known. A report without a leader is stored only if its group, or that
     /// group's epoch, is new to the map, or if it shows that the group's split is final.
     pub fn merge(&mut self, report: GroupView) {
-        let id = report.slots.start;
+        let id = report.id();
+        if self.owners.is_retired(id) {
+            return;
+        }
         let rank = |group: &GroupView| (!group.is_undecided, group.epoch);
         let known = self.report(id);
+        let has_new_pause = known.as_ref().and_then(paused_slots) != paused_slots(&report);
         let is_new = known
             .as_ref()
             .is_none_or(|known| rank(known) < rank(&report));
@@ -130,8 +227,10 @@ impl GroupMap {
                 && age_ms.is_some_and(|age_ms| known.age_ms.is_none_or(|known| age_ms <= known))
         };
         if is_new || known.is_some_and(is_newer) {
-            self.version += u64::from(is_new);
             self.groups.insert(id, (report, clock::monotonic_ms()));
+            if is_new || has_new_pause {
+                self.on_routes_changed();
+            }
         }
     }
 
@@ -170,8 +269,8 @@ impl GroupMap {
         }
     }
 
-    /// The slots of the group that `slot` is routed to.
-    pub fn route(&self, slot: u16) -> SlotRange {
+    /// The home range that contains `slot`.
+    pub fn home_range_around(&self, slot: u16) -> SlotRange {
         let start = self.groups.range(..=slot).next_back();
         let end = self.groups.range(slot + 1..).next();
         SlotRange {
@@ -209,17 +308,23 @@ impl GroupMap {
 
     /// Whether some slots belong to a group that is not in the map.
     pub fn has_unmapped_slots(&self) -> bool {
-        let served = self.groups.iter().map(|(id, (group, _))| {
-            usize::from(group.slots.end.min(self.route(*id).end).saturating_sub(*id))
-        });
-        served.sum::<usize>() < SlotRange::ALL.count()
+        let slots_of = |(id, (group, _)): (&u16, &(GroupView, u64))| {
+            let end = group.home_range.end.min(self.home_range_around(*id).end);
+            self.owners.slots_of(SlotRange { start: *id, end })
+        };
+        let mapped = self
+            .groups
+            .iter()
+            .map(slots_of)
+            .reduce(|all, slots| all.union(&slots));
+        !mapped.is_some_and(|mapped| mapped.is_all())
     }
 
     /// Whether group `id` may still consider itself the owner of slots that belong to the next group in slot order: its
     /// last report includes those slots, or it has not sent a report yet.
     pub fn may_claim_next_groups_slots(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
-        known.is_some_and(|(group, _)| group.slots.end > self.route(id).end)
+        known.is_some_and(|(group, _)| group.home_range.end > self.home_range_around(id).end)
     }
 
     /// The members of all groups, each with the id of its group.
@@ -238,7 +343,8 @@ impl GroupMap {
         let mut group = group.clone();
         let held_ms = clock::monotonic_ms().saturating_sub(*since_ms);
         group.age_ms = group.age_ms.map(|age_ms| age_ms + held_ms);
-        group.slots.end = group.slots.end.min(self.route(id).end);
+        group.home_range.end = group.home_range.end.min(self.home_range_around(id).end);
+        group.slots = self.owners.slots_of(group.home_range);
         if group
             .age_ms
             .is_some_and(|age_ms| age_ms >= GROUP_DOWN_AFTER_MS)
@@ -260,19 +366,26 @@ impl GroupMap {
             is_undecided: group.is_undecided,
             ..placeholder_report(*id, &[])
         };
-        encode(&self.groups.iter().map(seed).collect::<Vec<_>>())
+        encode(
+            &self.groups.iter().map(seed).collect::<Vec<_>>(),
+            &self.owners,
+        )
     }
 
     /// Merges encoded reports. Returns false if `bytes` is malformed.
     pub fn merge_encoded(&mut self, bytes: &[u8]) -> bool {
-        let reports = decode(bytes);
-        let is_valid = reports.is_some();
-        reports
-            .into_iter()
-            .flatten()
-            .for_each(|report| self.merge(report));
-        is_valid
+        let Some((reports, owners)) = decode(bytes) else {
+            return false;
+        };
+        self.merge_owners(&owners);
+        reports.into_iter().for_each(|report| self.merge(report));
+        true
     }
+}
+
+fn paused_slots(group: &GroupView) -> Option<&SlotSet> {
+    let record = &group.outgoing.as_ref()?.record;
+    record.phase.is_paused().then_some(&record.slots)
 }
 
 /// Builds a placeholder report for a group of which only the members are known.
@@ -288,7 +401,7 @@ fn placeholder_report(id: u16, members: &[Member]) -> GroupView {
         matched_index: None,
     };
     GroupView {
-        slots: SlotRange {
+        home_range: SlotRange {
             start: id,
             ..SlotRange::ALL
         },
@@ -305,11 +418,29 @@ fn without_volatile_fields(member: &MemberView) -> MemberView {
     }
 }
 
-pub fn encode(groups: &[GroupView]) -> Vec<u8> {
-    let mut out = vec![FORMAT_VERSION];
+fn put_text(text: &str, out: &mut Vec<u8>) {
+    out.put_u32_le(text.len() as u32);
+    out.put_slice(text.as_bytes());
+}
+
+fn read_text<'b>(rest: &mut &'b [u8]) -> Option<&'b str> {
+    let length = rest.try_get_u32_le().ok()? as usize;
+    str::from_utf8(rest.split_off(..length)?).ok()
+}
+
+pub fn encode(groups: &[GroupView], owners: &SlotOwners) -> Vec<u8> {
+    let has_moves = !owners.is_empty() || groups.iter().any(|group| group.outgoing.is_some());
+    let mut out = vec![if has_moves {
+        FORMAT_VERSION_WITH_MOVES
+    } else {
+        FORMAT_VERSION
+    }];
+    if has_moves {
+        put_text(&owners.to_string(), &mut out);
+    }
     for group in groups.iter().filter(|group| !group.is_undecided) {
-        out.put_u16_le(group.slots.start);
-        out.put_u16_le(group.slots.end);
+        out.put_u16_le(group.id());
+        out.put_u16_le(group.home_range.end);
         let (leader, age_ms) = (
             group.leader_id.unwrap_or(0),
             group.age_ms.unwrap_or(u64::MAX),
@@ -336,14 +467,30 @@ pub fn encode(groups: &[GroupView]) -> Vec<u8> {
                 out.put_slice(text.as_bytes());
             }
         }
+        if has_moves {
+            put_text(
+                &group
+                    .outgoing
+                    .as_ref()
+                    .map(ToString::to_string)
+                    .unwrap_or_default(),
+                &mut out,
+            );
+        }
     }
     out
 }
 
-fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
-    let (mut rest, mut groups) = (bytes.strip_prefix(&[FORMAT_VERSION])?, Vec::new());
+fn decode(mut rest: &[u8]) -> Option<(Vec<GroupView>, SlotOwners)> {
+    let has_moves = match rest.try_get_u8().ok()? {
+        FORMAT_VERSION => false,
+        FORMAT_VERSION_WITH_MOVES => true,
+        _ => return None,
+    };
+    let owners = if has_moves { read_text(&mut rest)? } else { "" };
+    let mut groups = Vec::new();
     while !rest.is_empty() {
-        let slots = SlotRange {
+        let home_range = SlotRange {
             start: rest
                 .try_get_u16_le()
                 .ok()
@@ -353,7 +500,7 @@ fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
         let mut read_u64 = || rest.try_get_u64_le().ok();
         let term = read_u64().filter(|term| epoch_of(*term) <= EPOCH_MAX)?;
         let mut group = GroupView {
-            slots,
+            home_range,
             epoch: epoch_of(term),
             is_undecided: false,
             term: display_term(term),
@@ -362,14 +509,20 @@ fn decode(bytes: &[u8]) -> Option<Vec<GroupView>> {
             bytes: read_u64()?,
             revision: read_u64()?,
             age_ms: Some(read_u64()?).filter(|age_ms| *age_ms < u64::MAX / 2),
-            members: Vec::new(),
+            ..GroupView::default()
         };
         for _ in 0..rest.try_get_u16_le().ok()? {
             group.members.push(decode_member(&mut rest)?);
         }
+        if has_moves
+            && let text = read_text(&mut rest)?
+            && !text.is_empty()
+        {
+            group.outgoing = Some(text.parse().ok()?);
+        }
         groups.push(group);
     }
-    Some(groups)
+    Some((groups, owners.parse().ok()?))
 }
 
 fn decode_member(rest: &mut &[u8]) -> Option<MemberView> {
@@ -401,7 +554,8 @@ pub(in crate::node) mod tests {
             slots.start,
             &[Member::new(leader, format!("10.0.1.{leader}:7000"))],
         );
-        (group.slots.end, group.leader_id, group.age_ms) = (slots.end, Some(leader), Some(age_ms));
+        (group.home_range.end, group.leader_id, group.age_ms) =
+            (slots.end, Some(leader), Some(age_ms));
         group
     }
 
@@ -453,14 +607,14 @@ pub(in crate::node) mod tests {
                 ..placeholder_report(100, &[])
             });
             let gossiped = |map: &GroupMap| {
-                let reports = decode(&encode(&map.reports())).unwrap();
-                reports
-                    .iter()
-                    .map(|report| report.slots.start)
-                    .collect::<Vec<_>>()
+                let reports = decode(&encode(&map.reports(), map.owners())).unwrap().0;
+                reports.iter().map(|report| report.id()).collect::<Vec<_>>()
             };
             map.resolve_undecided_splits(|_| None);
-            assert_eq!((map.route(200).start, gossiped(&map)), (100, vec![0]));
+            assert_eq!(
+                (map.home_range_around(200).start, gossiped(&map)),
+                (100, vec![0])
+            );
             map.resolve_undecided_splits(|_| Some(decision));
             assert_eq!((map.ids().collect(), gossiped(&map)), (ids.clone(), ids));
         }
@@ -472,14 +626,14 @@ pub(in crate::node) mod tests {
         map.merge(group_led_by(0..100, 1, 0));
         map.merge(group_led_by(9000..16384, 2, 0));
         assert!(map.has_unmapped_slots());
-        assert_eq!(map.route(5000).to_string(), "0-8999");
+        assert_eq!(map.home_range_around(5000).to_string(), "0-8999");
         map.merge(group_led_by(100..16384, 3, 0));
         assert!(!map.has_unmapped_slots());
         assert_eq!(
             [0, 100, 9000].map(|id| map.may_claim_next_groups_slots(id)),
             [false, true, false]
         );
-        let routes = [99, 100, 16383].map(|slot| map.route(slot).to_string());
+        let routes = [99, 100, 16383].map(|slot| map.home_range_around(slot).to_string());
         assert_eq!(routes, ["0-99", "100-8999", "9000-16383"]);
     }
 
@@ -489,9 +643,10 @@ pub(in crate::node) mod tests {
             group_led_by(0..100, 1, 7),
             placeholder_report(100, &[Member::new(2, "[::1]:1@9")]),
         ];
-        let bytes = encode(&groups);
-        assert_eq!(decode(&bytes).unwrap(), groups);
-        let first = encode(&groups[..1]).len();
+        let owners = SlotOwners::default();
+        let bytes = encode(&groups, &owners);
+        assert_eq!(decode(&bytes).unwrap().0, groups);
+        let first = encode(&groups[..1], &owners).len();
         for end in (2..bytes.len()).filter(|end| *end != first) {
             assert_eq!(decode(&bytes[..end]), None, "{end}");
         }

@@ -19,6 +19,7 @@ pub mod event_log;
 pub mod group_map;
 pub mod membership;
 mod membership_rpc;
+pub mod move_report;
 mod presence;
 pub mod probe;
 pub mod raft_reply;

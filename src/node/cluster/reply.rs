@@ -8,7 +8,7 @@
 //! A witness votes but stores no keys, so no client is sent to it. It appears only in `CLUSTER NODES`, as a master
 //! without slots.
 
-use crate::base::slot::SLOTS;
+use crate::base::slot::{SLOTS, SlotRange};
 use crate::net::resp::{Error, Reply};
 use crate::node::raft_status::NodeStatus;
 
@@ -49,12 +49,7 @@ impl ClusterQuery {
         match self {
             ClusterQuery::Role => role_reply(view),
             ClusterQuery::ClusterInfo => Reply::Verbatim(info(view, topology)),
-            ClusterQuery::ClusterSlots => Reply::Array(
-                shards()
-                    .iter()
-                    .filter_map(ClusterShard::slots_entry)
-                    .collect(),
-            ),
+            ClusterQuery::ClusterSlots => slots_reply(&shards()),
             ClusterQuery::ClusterShards => Reply::Array(
                 shards()
                     .iter()
@@ -67,7 +62,8 @@ impl ClusterQuery {
             ClusterQuery::ClusterMyId => bulk_string(format_node_id(view.node_id)),
             ClusterQuery::ClusterMyShardId => bulk_string(format!(
                 "{:024x}{:016x}",
-                topology.local.slots.start, view.cluster_id
+                topology.local.id(),
+                view.cluster_id
             )),
             ClusterQuery::ClusterLinks => links_reply(view, now_ms),
             ClusterQuery::ClusterReplicas(id) => replicas_of(&shards(), id, now_ms),
@@ -171,7 +167,11 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
     let state = if is_ok { "ok" } else { "fail" };
     let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
     let epoch = groups.iter().map(|group| group.term).max().unwrap_or(0);
-    let (size, term, failed) = (groups.len(), view.term, assigned - served);
+    let (size, term, failed) = (
+        groups.iter().filter(|group| count(group) > 0).count(),
+        view.term,
+        assigned - served,
+    );
     let indexes = &view.indexes;
     let entries = indexes.last.saturating_sub(indexes.purged);
     let leader = view
@@ -198,6 +198,20 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
     )
 }
 
+fn slots_reply(shards: &[ClusterShard<'_>]) -> Reply<'static> {
+    let ranges = shards
+        .iter()
+        .flat_map(|shard| shard.group.slots.ranges().map(move |range| (range, shard)));
+    let mut ranges = Vec::from_iter(ranges);
+    ranges.sort_by_key(|(range, _)| range.start);
+    Reply::Array(
+        ranges
+            .iter()
+            .filter_map(|(range, shard)| shard.slots_entry(*range))
+            .collect(),
+    )
+}
+
 /// A member's client endpoint, as an entry of `CLUSTER SLOTS`.
 fn endpoint_entry(member: &MemberView) -> Reply<'static> {
     Reply::Array(vec![
@@ -220,7 +234,7 @@ impl<'v> ClusterShard<'v> {
     fn all(view: &'v ClusterView, topology: &Topology) -> Vec<ClusterShard<'v>> {
         let shard = |group: GroupView| {
             let any = group.members_with_data().next();
-            let owner = match group.slots.start == topology.local.slots.start {
+            let owner = match group.id() == topology.local.id() {
                 true => {
                     let own = group.members_with_data().find(|one| one.id == view.node_id);
                     view.leader()
@@ -250,14 +264,9 @@ impl<'v> ClusterShard<'v> {
         members.filter(|member| Some(member.id) != self.owner_id)
     }
 
-    fn slot_bounds(&self) -> Vec<Reply<'static>> {
-        let slots = [self.group.slots.start, self.group.slots.last()];
-        slots.map(|slot| Reply::Int(slot.into())).into()
-    }
-
-    /// The group's entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
-    fn slots_entry(&self) -> Option<Reply<'static>> {
-        let mut range = self.slot_bounds();
+    /// The entry of `CLUSTER SLOTS` for one of the group's ranges. As in Redis, replicas that are not reachable are left out.
+    fn slots_entry(&self, slots: SlotRange) -> Option<Reply<'static>> {
+        let mut range = Vec::from([slots.start, slots.last()].map(|slot| Reply::Int(slot.into())));
         range.push(endpoint_entry(self.owner()?));
         range.extend(
             self.replicas()
@@ -296,7 +305,7 @@ impl<'v> ClusterShard<'v> {
         });
         let nodes = Reply::Array(nodes.collect());
         Some(map_reply([
-            ("slots", Reply::Array(self.slot_bounds())),
+            ("slots", Reply::Array(self.group.slot_bounds())),
             ("nodes", nodes),
         ]))
     }
@@ -342,7 +351,11 @@ impl<'v> ClusterShard<'v> {
             false => (",fail", "disconnected"),
         };
         let slots = if is_owner {
-            format!(" {}", self.group.slots)
+            self.group
+                .slots
+                .ranges()
+                .map(|range| format!(" {range}"))
+                .collect()
         } else {
             String::new()
         };

@@ -428,7 +428,8 @@ fn info_replication_has_redis_format() {
 #[test]
 fn cluster_info_reports_ok_during_the_first_election_after_a_group_split() {
     let group = |start, end, age_ms| GroupView {
-        slots: crate::base::slot::SlotRange { start, end },
+        home_range: crate::base::slot::SlotRange { start, end },
+        slots: crate::base::slot::SlotRange { start, end }.into(),
         age_ms,
         ..GroupView::default()
     };

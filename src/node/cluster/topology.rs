@@ -1,17 +1,24 @@
-//! The Raft groups of a cluster as one node sees them, and the replies that list them. Each group serves one range of
-//! slots. A *split* creates a new group, which takes over the upper part of an existing group's range.
+//! The Raft groups of a cluster as one node sees them, and the replies that list them. A *split* creates a new group, which
+//! takes over the upper part of an existing group's slots.
 
 use crate::base::metrics::Fields;
 use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::net::resp::Reply;
 
+use super::move_report::MoveReport;
 use super::reply::{bulk_string, map_reply};
 use super::view::{ClusterView, MemberView};
 
 /// The state of one Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupView {
-    pub slots: SlotRange,
+    /// See `base/slot_owners.rs`.
+    pub home_range: SlotRange,
+    /// Not part of a report: the map derives it from the home range and the owners of moved slots.
+    pub slots: SlotSet,
+    /// The group's outgoing move.
+    pub outgoing: Option<MoveReport>,
     /// A generation number that tells apart successive groups with the same id. It increases with each split attempt
     /// and each forced recovery from a lost quorum (`raft/lineage.rs`).
     pub epoch: u32,
@@ -46,7 +53,7 @@ pub struct Topology {
     pub has_unowned_keys: bool,
     /// The slots that the local log assigns to this group, regardless of what other groups report; `None` if the group
     /// has no slots yet.
-    pub owned_slots: Option<SlotRange>,
+    pub owned_slots: Option<SlotSet>,
     /// A split that involves this group is neither completed nor aborted yet.
     pub is_split_undecided: bool,
     /// The group that a split has just added. Set only for as long as that group's first election may take.
@@ -56,6 +63,19 @@ pub struct Topology {
 }
 
 impl GroupView {
+    pub fn id(&self) -> u16 {
+        self.home_range.start
+    }
+
+    /// The first and the last slot of each range.
+    pub fn slot_bounds(&self) -> Vec<Reply<'static>> {
+        let bounds = self
+            .slots
+            .ranges()
+            .flat_map(|range| [range.start, range.last()]);
+        bounds.map(|slot| Reply::Int(slot.into())).collect()
+    }
+
     pub fn leader(&self) -> Option<&MemberView> {
         let mut members = self.members.iter();
         members.find(|member| Some(member.id) == self.leader_id)
@@ -75,7 +95,7 @@ impl GroupView {
 }
 
 impl Topology {
-    /// All groups, in the order of their slots.
+    /// All groups, in the order of their ids.
     pub fn groups(&self, view: &ClusterView) -> Vec<GroupView> {
         let members = view.members.iter();
         let members = members.filter(|member| !self.moved_member_ids.contains(&member.id));
@@ -90,7 +110,7 @@ impl Topology {
         };
         let mut groups = self.others.clone();
         groups.push(local);
-        groups.sort_by_key(|group| group.slots.start);
+        groups.sort_by_key(|group| group.id());
         groups
     }
 
@@ -100,7 +120,7 @@ impl Topology {
         let is_up_or_unreported =
             |group: &GroupView| group.leader_id.is_some() || group.age_ms.is_none();
         self.newly_split_group.is_some_and(|id| {
-            (view.has_quorum || id == self.local.slots.start)
+            (view.has_quorum || id == self.local.id())
                 && self.others.iter().all(is_up_or_unreported)
         })
     }
@@ -108,14 +128,10 @@ impl Topology {
     /// `RAFT GROUPS`
     pub fn groups_reply(&self, view: &ClusterView) -> Reply<'static> {
         let group = |group: GroupView| {
-            let slots = [group.slots.start, group.slots.last()];
             let members = group.members.iter().map(|member| member.address.client());
             map_reply([
-                ("id", Reply::Int(group.slots.start.into())),
-                (
-                    "slots",
-                    Reply::Array(slots.map(|slot| Reply::Int(slot.into())).into()),
-                ),
+                ("id", Reply::Int(group.id().into())),
+                ("slots", Reply::Array(group.slot_bounds())),
                 ("state", bulk_string(group.state())),
                 (
                     "leader",
@@ -135,16 +151,17 @@ impl Topology {
     pub fn info_fields(&self, view: &ClusterView) -> Fields {
         let groups = self.groups(view);
         let flag = |is_set: bool| u8::from(is_set).to_string();
-        let first = self.others.iter().find(|group| group.slots.start == 0);
+        let first = self.others.iter().find(|group| group.id() == 0);
         let age_ms = first.map_or(Some(0), |first| first.age_ms);
         let mut fields: Fields = [
             ("groups", groups.len().to_string()),
-            ("group", self.local.slots.start.to_string()),
+            ("group", self.local.id().to_string()),
             ("group_slots", self.local.slots.to_string()),
             ("group_epoch", self.local.epoch.to_string()),
             (
                 "owned_slots",
                 self.owned_slots
+                    .as_ref()
                     .map_or(String::new(), |slots| slots.to_string()),
             ),
             ("split_undecided", flag(self.is_split_undecided)),
@@ -163,8 +180,8 @@ impl Topology {
             let leader = group.leader().map(|leader| leader.address.client());
             let line = format!(
                 "id={},slots={},state={},leader={},members={},keys={},bytes={}",
-                group.slots.start,
-                group.slots,
+                group.id(),
+                group.slots.to_info_value(),
                 group.state(),
                 leader.unwrap_or_default(),
                 group.members.len(),
@@ -172,6 +189,11 @@ impl Topology {
                 group.bytes,
             );
             fields.push((format!("cluster_group{index}"), line));
+        }
+        let moves = Vec::from_iter(groups.iter().filter_map(|group| group.outgoing.as_ref()));
+        fields.push(("cluster_moves".into(), moves.len().to_string()));
+        for (index, report) in moves.iter().enumerate() {
+            fields.push((format!("cluster_move{index}"), report.to_info_line()));
         }
         fields
     }

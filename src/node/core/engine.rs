@@ -18,6 +18,7 @@ use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rates, Stage};
 use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, Source};
 use crate::client::DirectCommands;
 use crate::command::session::NodeIdentity;
@@ -250,7 +251,7 @@ impl Engine {
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
         if let (Some(change_buffer), Some(shard)) = (&mut outbox.change_buffer, &shard) {
             let catalog = shard.catalog();
-            change_buffer.set_group_and_generation(catalog.slots().start, catalog.generation());
+            change_buffer.set_group_and_generation(catalog.group_id(), catalog.generation());
             change_buffer.report_applied(shard.applied_index());
         }
         Engine {
@@ -354,16 +355,21 @@ impl Engine {
     }
 
     /// The slots that this node's group serves, as far as this core has applied the log.
-    pub fn slots(&self) -> SlotRange {
-        self.catalog.slots()
+    pub fn slots(&self) -> &SlotSet {
+        self.catalog.owned_slots()
+    }
+
+    /// See [`Catalog::home_range`].
+    pub fn home_range(&self) -> SlotRange {
+        self.catalog.home_range()
     }
 
     /// Whether a split is moving this node to a new Raft group, whose slots it does not own yet. Meaningful only on the
     /// Raft core.
     pub fn is_changing_group(&self) -> bool {
         let group = self.raft.as_ref().map(|raft| &raft.group);
-        group.is_some_and(|group| group.is_leaving_group() || group.id() != self.slots().start)
-            || self.slots().count() == 0
+        group.is_some_and(|group| group.is_leaving_group() || group.id() != self.catalog.group_id())
+            || self.home_range().count() == 0
     }
 
     /// This node's current view of its cluster; `None` except on the Raft core.

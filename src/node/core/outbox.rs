@@ -11,7 +11,7 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
 use crate::base::metrics::{AclLogEntry, CoreMetrics, Counters, Timing};
-use crate::base::slot::SlotRange;
+use crate::catalog::Catalog;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::{
     ChangeOrigin, Fanout, Flags, Listener, LongScript, PermissionDenial, Spec, mutation,
@@ -431,9 +431,9 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         }
     }
 
-    fn on_slots_changed(&mut self, origin: ChangeOrigin, before: SlotRange, after: SlotRange) {
+    fn on_slots_changed(&mut self, origin: ChangeOrigin, before: &Catalog, after: &Catalog) {
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
-            change_buffer.record_split(origin, before, after);
+            change_buffer.record_new_owners(origin, before, after);
         }
     }
 

@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use crate::base::slot::SlotRange;
-use crate::catalog::Catalog;
+use crate::base::slot_set::SlotSet;
+use crate::catalog::{Catalog, ServedSlots};
 use crate::command::session::Session;
 use crate::command::{Route, Sha, Spec};
 use crate::node::groups::Routes;
@@ -18,10 +18,12 @@ const UNREPLICATED_SCRIPTS_MAX: usize = 16;
 #[derive(Default)]
 pub struct RoutingState {
     /// The slots that this node's group serves; `None` in a cluster of one group.
-    pub slots: Option<SlotRange>,
+    pub slots: Option<ServedSlots>,
+    /// Also includes the slots that a move has paused.
+    owned_slots: SlotSet,
     /// How many times `slots` has changed. It is 0 if the cluster has had one group ever since this node started.
     pub slot_change_count: u32,
-    /// `slots` has changed, and clients may be blocked on keys outside it.
+    /// The group's slots have changed, and clients may be blocked on keys outside them.
     pub slots_changed: bool,
     pub routes: Routes,
     /// Commands to forward to other groups. They go to the core that runs Raft at the end of the event loop iteration.
@@ -45,20 +47,23 @@ impl RoutingState {
         }
     }
 
-    /// Updates the slots and the remembered scripts from a new catalog. Returns whether the group's slots have changed.
-    pub fn on_catalog_change(&mut self, catalog: &Catalog) -> bool {
-        let slots = catalog.is_partitioned().then(|| catalog.slots());
-        let before = std::mem::replace(&mut self.slots, slots);
+    /// Updates the slots and the remembered scripts from a new catalog. Returns whether the served slots have
+    /// changed, and whether the owned ones have.
+    pub fn on_catalog_change(&mut self, catalog: &Catalog) -> (bool, bool) {
+        let before = std::mem::replace(&mut self.slots, catalog.served_slots().cloned());
         // A new catalog revision may be due to `SCRIPT FLUSH`, so forget the remembered scripts.
         let has_new_revision = std::mem::replace(&mut self.catalog_revision, catalog.revision())
             != self.catalog_revision;
         self.unreplicated_scripts
             .retain(|(sha, _)| !has_new_revision && catalog.script(sha.as_bytes()).is_none());
         self.sent_scripts.clear();
-        let slots_changed = before.unwrap_or_default() != catalog.slots();
-        self.slot_change_count += u32::from(before != slots);
-        self.slots_changed |= slots_changed;
-        slots_changed
+        self.slot_change_count += u32::from(before != self.slots);
+        let serves_others =
+            before.map(|before| before.slots).unwrap_or_default() != *catalog.active_slots();
+        let owns_others = std::mem::replace(&mut self.owned_slots, catalog.owned_slots().clone())
+            != self.owned_slots;
+        self.slots_changed |= owns_others;
+        (serves_others, owns_others)
     }
 
     /// Counts a cross-slot command, which a partitioned cluster would refuse.

@@ -104,6 +104,8 @@ pub enum CoreRequest {
     AwaitLeader,
     /// Raft core: change the membership, transfer leadership or split the Raft group.
     ChangeCluster(ClusterChange),
+    /// Raft core: run `RAFT MOVE`, `RETIRE` or `SLOTSIZES`.
+    Move(crate::node::groups::moves::MoveCommand),
     /// A request to this core's part of the eventually consistent databases.
     Eventual(eventual::ReplicaRequest),
     /// To the core that owns the slot: list the keys in the slot, or count them if `keys_max` is `None`.
@@ -136,6 +138,7 @@ pub enum CoreResponse {
     Sync(SyncOutput),
     /// The status reply for a background operation.
     Status(&'static str),
+    Reply(crate::net::resp::Reply<'static>),
     /// Events of the latency monitor.
     LatencyEvents(Vec<&'static str>),
     /// Success, or an error message.

@@ -5,7 +5,7 @@ use crate::base::config::Durability;
 use crate::base::limits::{
     ConfirmationDelays, DEFAULT_CONFIRMATION_DELAYS, REDELIVERY_CONFIRMATION_DELAYS,
 };
-use crate::base::slot::Placement;
+use crate::base::slot::{Placement, SLOTS};
 use crate::shard::ForwardedCommand;
 
 use super::engine::Engine;
@@ -56,10 +56,20 @@ impl Engine {
     fn push_settlements(&mut self, verdict: Verdict) {
         let sync = self.syncs_settlements();
         let routing = &mut self.outbox.routing;
-        let (slots, routes) = (routing.slots, &routing.routes);
-        let is_local = |slot| slots.is_none_or(|slots| slots.contains(slot));
-        let remote_group = |slot| routes.lookup(slot).map_or(slot, |(group, _)| group);
-        let group_of = |slot| (!is_local(slot)).then(|| remote_group(slot));
+        let (served, routes) = (routing.slots.as_ref(), &routing.routes);
+        let is_local = |slot| served.is_none_or(|served| served.slots.contains(slot));
+        // A write names the first and the last slot of its pops, so it must keep to one range.
+        let ranges = Vec::from_iter(served.into_iter().flat_map(|served| served.slots.ranges()));
+        let local_range = |slot| {
+            ranges
+                .iter()
+                .find(|range| range.contains(slot))
+                .map(|range| range.start)
+        };
+        let group_of = |slot: u16| match is_local(slot) {
+            true => local_range(slot),
+            false => Some(SLOTS as u16 + routes.range_start(slot).unwrap_or(slot)),
+        };
         let settlements = &mut self.outbox.pops.settlements;
         for write in settlements.take_writes(verdict, self.core, group_of) {
             let SettlementWrite {

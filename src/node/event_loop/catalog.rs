@@ -46,8 +46,10 @@ impl Engine {
             raft.on_catalog_change(&catalog);
         }
         self.catalog = catalog;
-        if self.outbox.routing.on_catalog_change(&self.catalog) {
-            self.on_slots_changed();
+        let (has_new_served_slots, has_new_owned_slots) =
+            self.outbox.routing.on_catalog_change(&self.catalog);
+        if has_new_served_slots || has_new_owned_slots {
+            self.on_slots_changed(has_new_owned_slots);
         }
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         self.eventual

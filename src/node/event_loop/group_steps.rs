@@ -101,13 +101,13 @@ impl Engine {
     }
 
     /// Called when the group's slots have changed. Invalidates all client-side caches and forces Redis replicas into a
-    /// full resync, because the log has no per-key changes for the keys that moved.
-    pub(super) fn on_slots_changed(&mut self) {
+    /// full resync, because the log has no per-key changes for the keys that moved. A pause does only the former.
+    pub(super) fn on_slots_changed(&mut self, has_new_owner: bool) {
         self.outbox.tracking.clear_readers();
         self.outbox
             .tracking
             .on_snapshot_installed(&mut self.outbox.mailbox);
-        if let Some(raft) = &self.raft {
+        if let Some(raft) = self.raft.as_ref().filter(|_| has_new_owner) {
             raft.state_machine.replicas.force_full_resync();
         }
     }

@@ -428,7 +428,7 @@ impl Engine {
     pub(in crate::node) fn release_applied_bytes(&mut self) {
         if let (Some(change_buffer), Some(shard)) = (&mut self.outbox.change_buffer, &self.shard) {
             let catalog = shard.catalog();
-            change_buffer.set_group_and_generation(catalog.slots().start, catalog.generation());
+            change_buffer.set_group_and_generation(catalog.group_id(), catalog.generation());
             change_buffer.report_applied(shard.applied_index());
         }
         if self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0) {

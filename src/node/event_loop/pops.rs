@@ -77,7 +77,10 @@ impl Engine {
             redeliver_ms: self.now_ms.saturating_sub(POP_CONFIRMATION_TIMEOUT_MS),
             drop_ms: self.now_ms.saturating_sub(POP_RETENTION_MS),
         };
-        if cutoffs.is_any_overdue(&shard.keyspace().unconfirmed_pops, self.catalog.slots()) {
+        if cutoffs.is_any_overdue(
+            &shard.keyspace().unconfirmed_pops,
+            self.catalog.active_slots(),
+        ) {
             let (caller, sync) = (internal_caller(self.core), self.syncs_settlements());
             self.writes
                 .push(caller, sync, |commands| cutoffs.write_command(commands));

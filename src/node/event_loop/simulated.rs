@@ -12,8 +12,8 @@ use futures::future::select;
 use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
-use crate::base::slot::SlotRange;
-pub use crate::catalog::{SplitAttempt, SplitDecision};
+use crate::base::slot_set::SlotSet;
+pub use crate::catalog::{Import, Move, MovePhase, SplitAttempt, SplitDecision};
 use crate::client::Clients;
 use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID};
 use crate::command::mutation;
@@ -24,6 +24,8 @@ use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::SharedState;
+use crate::node::groups::Groups;
+use crate::node::groups::moves::MoveCommand;
 use crate::node::order::entry;
 use crate::node::raft_core::{PersistentState, recover_with_storage, start_raft_with_storage};
 use crate::raft::{Group, GroupState, MembershipChangeError};
@@ -80,6 +82,7 @@ pub struct SimulatedNode {
     has_input: Vec<Rc<Cell<bool>>>,
     group: Group,
     cluster: Option<Rc<Cluster>>,
+    groups: Option<Rc<Groups>>,
     fatal_error: Rc<RefCell<Option<String>>>,
     _events: Receiver<Event>,
 }
@@ -109,6 +112,7 @@ impl SimulatedNode {
         let parker = parkers[layout.raft_core].clone();
         let raft = start_raft_with_storage(&config, layout, storage, parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
+        let groups = raft.groups.clone();
         let (events, listener) = unbounded();
         let fatal_error = Rc::new(RefCell::new(None));
         let mut raft = Some(raft);
@@ -145,6 +149,7 @@ impl SimulatedNode {
             has_input,
             group,
             cluster,
+            groups,
             fatal_error,
             _events: listener,
         })
@@ -167,7 +172,7 @@ impl SimulatedNode {
                     return None;
                 }
                 let slots = shard.catalog().digest_slots();
-                sum += shard.keyspace().digest_of_slots(slots);
+                sum += shard.keyspace().digest_of_slots(&slots);
             }
             if engine
                 .raft
@@ -187,7 +192,7 @@ impl SimulatedNode {
 
     /// The slots that each shard owns, or `None` for a shard on which a group split, a bootstrap or a key cleanup is
     /// pending.
-    pub fn owned_slots_if_stable(&self) -> Vec<Option<SlotRange>> {
+    pub fn owned_slots_if_stable(&self) -> Vec<Option<SlotSet>> {
         let slots = |engine: &Rc<RefCell<Engine>>| {
             let engine = engine.borrow();
             engine.shard.as_ref().map(Shard::owned_slots_if_stable)
@@ -240,6 +245,29 @@ impl SimulatedNode {
             Some(cluster) => cluster.try_change_membership(change).await.is_ok(),
             None => false,
         }
+    }
+
+    /// Starts or aborts a slot move. `arguments` are those of the `RAFT` command, such as `MOVE 0 99 TO 8192`.
+    ///
+    /// # Errors
+    /// The error reply of the command.
+    pub async fn run_move_command(&self, arguments: &str) -> Result<(), String> {
+        let groups = self.groups.clone().ok_or("no cluster")?;
+        let command = MoveCommand::parse(arguments).map_err(|error| error.0.to_string())?;
+        let reply = groups.run_move_command(command).await;
+        reply.map(drop).map_err(|error| error.0.to_string())
+    }
+
+    /// The state of slot moves in the catalog of the node's first shard: the slots that the group owns, its outgoing
+    /// move and its import.
+    pub fn move_state(&self) -> Option<(SlotSet, Option<Move>, Option<Import>)> {
+        self.engines.iter().find_map(|engine| {
+            let engine = engine.borrow();
+            let catalog = engine.shard.as_ref()?.catalog();
+            let (outgoing, import) = (catalog.outgoing_move(), catalog.import());
+            let slots = catalog.owned_slots().clone();
+            Some((slots, outgoing.cloned(), import.cloned()))
+        })
     }
 
     /// The fatal error of one of the node's cores, if any.
@@ -304,10 +332,7 @@ pub async fn recover(
 ) -> Result<String, Fatal> {
     let store = Arc::new(Store::with_database(disks.checkpoint_db));
     let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
-    let (version, slots) = (
-        crate::catalog::version::NEWEST,
-        crate::base::slot::SlotRange::ALL,
-    );
+    let (version, slots) = (crate::catalog::version::NEWEST, SlotSet::all());
     recover_with_storage(config, storage, recovery, version, slots).await
 }
 

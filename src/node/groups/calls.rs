@@ -24,7 +24,7 @@ use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;
 
 use super::Groups;
-use super::forwarder::{ForwardedCommandReply, GroupCall};
+use super::forwarder::{ForwardedCommandReply, GroupCall, PAUSED_QUEUE};
 
 type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
@@ -75,8 +75,14 @@ impl Groups {
             let groups = self.clone();
             rt::spawn(async move {
                 rt::sleep(Duration::from_millis(backoff_ms)).await;
-                if id != groups.group().id() {
-                    groups.poll_group(id, true).await;
+                let group = id & !PAUSED_QUEUE;
+                if group != groups.group().id() {
+                    groups.poll_group(group, true).await;
+                } else if group != id
+                    && !groups.group().is_leader()
+                    && let Some((_, leader)) = groups.leader_of(group)
+                {
+                    groups.poll_node(&leader).await;
                 }
                 groups.forwarder.borrow_mut().on_lookup_done(id);
                 groups.rpc().sequencer.parker().notify();
@@ -282,6 +288,10 @@ impl Groups {
         timeout: Duration,
     ) -> usize {
         let query = async |(group, index): &(u16, u64)| -> Option<usize> {
+            // A retired group's writes are in the synced logs of the groups that took its slots.
+            if self.cluster.group_map.borrow().owners().is_retired(*group) {
+                return Some(usize::MAX);
+            }
             let (_, leader) = self.leader_of(*group)?;
             let mut request = self.request_header(PeerCall::WaitForForwardedWriteAcks);
             request.put_u16_le(*group);

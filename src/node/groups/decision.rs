@@ -66,7 +66,7 @@ impl Groups {
         // old group sees it.
         let forked = catalog
             .undecided_split()
-            .map(|attempt| (attempt, catalog.slots().start));
+            .map(|attempt| (attempt, catalog.group_id()));
         // During log replay, the catalog also shows earlier splits, which created this group's ancestors. Ignore those.
         let awaited = catalog.awaited_split().or(forked);
         awaited.filter(|(attempt, _)| attempt.group == self.group().id())

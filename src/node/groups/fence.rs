@@ -1,13 +1,16 @@
 //! Fencing: stops a node whose data must never be served again, and prevents it from restarting.
 //!
-//! A node is fenced if its Raft group was force-recovered or restored without it, if the group split that moved it to a
+//! A node is fenced if its Raft group was retired, or force-recovered or restored without it, if
+//! the group split that moved it to a
 //! new group was aborted, or if it bootstrapped a new cluster at the addresses of a group that had lost its data. Its
 //! data directory is left unchanged.
 
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use crate::base::error::Fatal;
+use crate::base::limits::GOSSIP_INTERVAL_MS;
 use crate::raft::{epoch_of, group_of};
 use crate::rt;
 use crate::storage::log::meta::MetaStore;
@@ -79,6 +82,14 @@ impl Groups {
     pub(super) fn fence_if_superseded(self: &Rc<Self>) {
         let (term, map) = (self.group().status().term, self.cluster.group_map.borrow());
         let (id, local_epoch) = (group_of(term), epoch_of(term));
+        if map.owners().is_retired(id) {
+            let groups = self.clone();
+            // The delay lets the reply to `RAFT RETIRE` reach a client of this node.
+            return rt::spawn(async move {
+                rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS)).await;
+                groups.fence(format!("group {id} has been retired. {REJOIN_ADVICE}"));
+            });
+        }
         let Some(later) = map
             .epoch(id)
             .filter(|epoch| *epoch > local_epoch && term > 0)

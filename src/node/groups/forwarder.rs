@@ -1,7 +1,9 @@
 //! Queues and orders the commands that this node forwards to other Raft groups. `order::sender` tracks the calls, and
 //! `calls.rs` does the I/O.
 //!
-//! Each target group has a queue. A *call* is one RPC to a group's leader. It carries all queued commands, except those
+//! Each target group has a queue. The commands for slots that it has paused for a move wait in a second one.
+//!
+//! A *call* is one RPC to a group's leader. It carries all queued commands, except those
 //! of client connections that have another call in flight for the same slots. So a connection's commands on a slot stay
 //! in order when a call is refused, or when a group split moves the slot, and a slow call holds up no other connection.
 
@@ -17,7 +19,8 @@ use crate::base::limits::{
     FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, NO_QUORUM_MS_MIN, OVERDUE_BACKLOG_MS,
     OVERDUE_FORWARD_TIMEOUT_MS,
 };
-use crate::base::slot::{Placement, SlotRange};
+use crate::base::slot::Placement;
+use crate::base::slot_set::SlotSet;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
@@ -26,7 +29,10 @@ use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::{Caller, ForwardedCommand};
 
 const SPLIT_ABORTED_ERROR: &str =
-    "TRYAGAIN the command has not run: a split of its slot was aborted meanwhile";
+    "TRYAGAIN the command has not run: a split or move of its slot was aborted meanwhile";
+
+/// Set in the id of the queue for a group's paused slots. No group id has this bit.
+pub const PAUSED_QUEUE: u16 = 1 << 15;
 
 /// The reply to a forwarded command.
 #[derive(Debug)]
@@ -88,7 +94,8 @@ struct QueuedCommand {
 
 /// The leader that a call goes to, and the slots of its group.
 struct CallTarget {
-    slots: SlotRange,
+    group: u16,
+    slots: SlotSet,
     leader: u64,
 }
 
@@ -116,13 +123,41 @@ impl QueuedCommand {
         self.forwarded_command.placement.slot().unwrap_or(0)
     }
 
+    /// The id of the queue in which the command waits.
+    fn queue(&self, map: &GroupMap) -> u16 {
+        let Some(slot) = self.forwarded_command.placement.slot() else {
+            return 0;
+        };
+        let group = map.owner_of(slot);
+        // A shard may have applied a pause that the map has yet to see.
+        let is_ahead = self
+            .forwarded_command
+            .returned_by_group
+            .is_some_and(|returned| {
+                returned.group == group && returned.pause_count > map.local_pause_count()
+            });
+        match is_ahead || map.is_paused(group, slot) {
+            true => group | PAUSED_QUEUE,
+            false => group,
+        }
+    }
+
     /// Whether the command changes settings, users or scripts. A call has only such commands, or none.
     fn changes_shared_catalog(&self) -> bool {
         self.forwarded_command.placement == Placement::FirstGroup
     }
 
-    fn into_refusal(self, slots: SlotRange) -> ForwardedCommandReply {
-        let text = format!("CLUSTERDOWN no leader is known for slots {slots}");
+    fn into_refusal(self, queue: u16, map: &GroupMap) -> ForwardedCommandReply {
+        let text = match queue & PAUSED_QUEUE {
+            0 => format!(
+                "CLUSTERDOWN no leader is known for slots {}",
+                map.routed_slots(queue)
+            ),
+            _ => format!(
+                "CLUSTERDOWN slot {} is moving between groups, and one of them does not respond",
+                self.slot()
+            ),
+        };
         ForwardedCommandReply {
             has_timed_out: true,
             ..self.into_error_reply(&text)
@@ -141,10 +176,10 @@ impl QueuedCommand {
 }
 
 impl GroupQueue {
-    /// Fails the commands that have timed out, if the group that serves `slots` is unreachable.
+    /// Fails the commands that have timed out, if this queue's group is unreachable.
     fn expire(
         &mut self,
-        slots: SlotRange,
+        (id, map): (u16, &GroupMap),
         timeout: NoQuorumTimeout,
         now_ms: u64,
         replies: &mut Vec<ForwardedCommandReply>,
@@ -160,7 +195,7 @@ impl GroupQueue {
         self.timed_out_ms = Some(now_ms);
         for item in std::mem::take(&mut self.items) {
             match is_due(&item) {
-                true => replies.push(item.into_refusal(slots)),
+                true => replies.push(item.into_refusal(id, map)),
                 false => self.items.push_back(item),
             }
         }
@@ -185,11 +220,11 @@ impl Forwarder {
             is_overdue,
             forwarded_command,
         };
-        let slots = map.route(item.slot());
-        let queue = self.queues.entry(slots.start).or_default();
+        let id = item.queue(map);
+        let queue = self.queues.entry(id).or_default();
         if is_overdue && { queue.timed_out_ms }.is_some_and(|ms| now_ms <= ms + OVERDUE_BACKLOG_MS)
         {
-            return self.replies.push(item.into_refusal(slots));
+            return self.replies.push(item.into_refusal(id, map));
         }
         queue.items.push_back(item);
         self.needs_poll = true;
@@ -227,20 +262,29 @@ impl Forwarder {
         self.requeue_if_map_changed(map);
         let mut queues = std::mem::take(&mut self.queues);
         for (id, queue) in &mut queues {
+            if queue.items.is_empty() && id & PAUSED_QUEUE != 0 {
+                queue.backoff_ms = 0;
+            }
             if queue.items.is_empty() || queue.is_finding_leader {
                 continue;
             }
-            let Some(leader) = leader_of(*id).filter(|_| !queue.must_find_leader) else {
+            let Some(leader) =
+                leader_of(*id).filter(|_| !queue.must_find_leader && id & PAUSED_QUEUE == 0)
+            else {
                 (queue.is_finding_leader, queue.must_find_leader) = (true, false);
                 // The periodic `expire` fails commands only while the leader is being looked up, and may never run at
                 // such a moment. So expire them here too.
-                queue.expire(map.route(*id), self.timeout, now_ms, &mut self.replies);
-                let longer_ms = queue.backoff_ms * 3 / 2;
+                queue.expire((*id, map), self.timeout, now_ms, &mut self.replies);
+                // A pause usually lasts a few commits, so it is polled more often.
+                let longer_ms = match id & PAUSED_QUEUE {
+                    0 => queue.backoff_ms * 3 / 2,
+                    _ => queue.backoff_ms + 1,
+                };
                 queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
                 leaderless.push((*id, queue.backoff_ms));
                 continue;
             };
-            while let Some(call) = self.take_call(queue, map.route(*id), &leader, now_ms) {
+            while let Some(call) = self.take_call(queue, (*id, map), &leader, now_ms) {
                 calls.push(call);
             }
         }
@@ -257,16 +301,26 @@ impl Forwarder {
     fn take_call(
         &mut self,
         queue: &mut GroupQueue,
-        slots: SlotRange,
+        (group, map): (u16, &GroupMap),
         leader: &(u64, NodeAddress),
         now_ms: u64,
     ) -> Option<GroupCall> {
-        let calls = self.sender.calls();
-        let busy = Vec::from_iter(calls.filter(|call| call.target().slots.overlaps(slots)));
+        if queue.items.is_empty() {
+            return None;
+        }
+        let slots = map.routed_slots(group);
+        let shares_slots =
+            |target: &CallTarget| target.group == group || target.slots.overlaps(&slots);
+        let busy = Vec::from_iter(
+            self.sender
+                .calls()
+                .filter(|call| shares_slots(call.target())),
+        );
         if busy.len() >= FORWARD_RPCS_IN_FLIGHT_MAX {
             return None;
         }
         let mut call = Call::new(CallTarget {
+            group,
             slots,
             leader: leader.0,
         });
@@ -282,7 +336,7 @@ impl Forwarder {
                 held.push(item);
                 continue;
             }
-            if *returned_by_group == Some(slots.start) {
+            if returned_by_group.is_some_and(|returned| returned.group == group) {
                 self.replies
                     .push(item.into_error_reply(&SPLIT_ABORTED_ERROR));
                 continue;
@@ -310,7 +364,7 @@ impl Forwarder {
         Some(GroupCall {
             since_ms: call.items().first()?.queued_ms + transfer_ms,
             id: self.sender.start(call, Some(deadline_ms)),
-            group: slots.start,
+            group,
             leader: leader.clone(),
             changes_shared_catalog,
         })
@@ -349,7 +403,7 @@ impl Forwarder {
                     reply: std::mem::take(reply),
                     is_local_error: false,
                     has_timed_out: false,
-                    write_position: (!caller.is_read).then_some((target.slots.start, index)),
+                    write_position: (!caller.is_read).then_some((target.group, index)),
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),
                 ItemResult::Uncertain => {
@@ -367,9 +421,9 @@ impl Forwarder {
         let Some((target, has_replied)) = self.sender.finish(id, outcome, on_command) else {
             return;
         };
-        let group = target.slots.start;
+        let group = target.group;
         // If the group has declined a slot that the map still assigns to it, the map is outdated.
-        let mut declined = retries.iter().map(|item| map.route(item.slot()).start);
+        let mut declined = retries.iter().map(|item| item.queue(map));
         let queue = self.queues.entry(group).or_default();
         if has_replied || has_timed_out {
             queue.timed_out_ms = (!has_replied).then_some(self.last_tick_ms);
@@ -387,12 +441,12 @@ impl Forwarder {
     /// Times out calls and queued commands. Called about ten times a second.
     pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
         self.last_tick_ms = now_ms;
-        let is_deposed = |target: &CallTarget| leader_of(target.slots.start) != Some(target.leader);
+        let is_deposed = |target: &CallTarget| leader_of(target.group) != Some(target.leader);
         for id in self.sender.overdue_calls(is_deposed, now_ms) {
             self.on_call_done(id, Outcome::Unknown, map);
         }
         for (id, queue) in &mut self.queues {
-            queue.expire(map.route(*id), self.timeout, now_ms, &mut self.replies);
+            queue.expire((*id, map), self.timeout, now_ms, &mut self.replies);
         }
     }
 
@@ -407,10 +461,7 @@ impl Forwarder {
     /// Merges `items` back into their groups' queues, in arrival order.
     fn requeue(&mut self, mut items: Vec<QueuedCommand>, map: &GroupMap) {
         let is_regrouped = std::mem::replace(&mut self.map_version, map.version()) != map.version();
-        let touched: HashSet<u16> = items
-            .iter()
-            .map(|item| map.route(item.slot()).start)
-            .collect();
+        let touched: HashSet<u16> = items.iter().map(|item| item.queue(map)).collect();
         for (id, queue) in &mut self.queues {
             if is_regrouped || touched.contains(id) {
                 items.extend(queue.items.drain(..));
@@ -418,7 +469,7 @@ impl Forwarder {
         }
         items.sort_by_key(|item| item.sequence);
         for item in items {
-            let queue = self.queues.entry(map.route(item.slot()).start).or_default();
+            let queue = self.queues.entry(item.queue(map)).or_default();
             queue.items.push_back(item);
         }
     }

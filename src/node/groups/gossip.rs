@@ -22,8 +22,9 @@ use futures::future::join_all;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, GOSSIP_TIMEOUT_MS};
+use crate::base::slot_set::SlotSet;
 use crate::catalog::SplitDecision;
-use crate::node::cluster::group_map::{self, GroupMap};
+use crate::node::cluster::group_map::{self, GroupMap, LocalPause};
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc;
 use crate::node::cluster::topology::{GroupView, Topology};
@@ -60,16 +61,26 @@ pub(super) struct Gossip {
     routes: RefCell<Routes>,
 }
 
-/// The client address of each group's leader, sorted by group id. Every core has a copy, for `MOVED`.
+/// The first slot of each range, in ascending order, with its group and the client address of that group's leader. Every
+/// core has a copy, for `MOVED`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Routes(Arc<[(u16, Option<String>)]>);
+pub struct Routes(Arc<[(u16, u16, Option<String>)]>);
 
 impl Routes {
+    fn range_of(&self, slot: u16) -> Option<&(u16, u16, Option<String>)> {
+        let after = self.0.partition_point(|(start, ..)| *start <= slot);
+        self.0.get(after.checked_sub(1)?)
+    }
+
     /// The group that `slot` is routed to, and its leader.
     pub fn lookup(&self, slot: u16) -> Option<(u16, Option<&str>)> {
-        let after = self.0.partition_point(|(id, _)| *id <= slot);
-        let (id, leader) = self.0.get(after.checked_sub(1)?)?;
-        Some((*id, leader.as_deref()))
+        self.range_of(slot)
+            .map(|(_, id, leader)| (*id, leader.as_deref()))
+    }
+
+    /// The first slot of the range that contains `slot`.
+    pub fn range_start(&self, slot: u16) -> Option<u16> {
+        self.range_of(slot).map(|(start, ..)| *start)
     }
 }
 
@@ -112,9 +123,13 @@ impl Groups {
     pub fn topology(&self) -> Topology {
         let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
         let mut local = self.local_group_view();
-        local.slots.end = local.slots.end.min(map.route(local.slots.start).end);
+        local.home_range.end = local
+            .home_range
+            .end
+            .min(map.home_range_around(local.id()).end);
+        local.slots = map.owners().slots_of(local.home_range);
         let mut others = map.reports();
-        others.retain(|group| group.slots.start != local.slots.start);
+        others.retain(|group| group.id() != local.id());
         let is_listed = |peer: &&MemberState| {
             peer.destination_group
                 .is_some_and(|id| map.ids().any(|known| known == id))
@@ -133,7 +148,7 @@ impl Groups {
                 .collect(),
             is_bootstrapping: self.is_bootstrapping(),
             has_unowned_keys: catalog.has_unowned_keys(),
-            owned_slots: Some(catalog.slots()).filter(|slots| slots.count() > 0),
+            owned_slots: Some(catalog.owned_slots().clone()),
             is_split_undecided: catalog.undecided_split().is_some()
                 || catalog.awaited_split().is_some(),
             newly_split_group: map.newly_split_group(),
@@ -143,7 +158,7 @@ impl Groups {
         }
     }
 
-    /// Updates the group map for the group splits that have been committed or aborted.
+    /// Updates the group map for the splits and moves in this node's log.
     pub(super) fn apply_split_decisions(&self) {
         let (mut map, catalog) = (self.cluster.group_map.borrow_mut(), self.catalog());
         let changes = map.version();
@@ -158,7 +173,14 @@ impl Groups {
             }),
             false => map.resolve_undecided_splits(|handover| catalog.split_decision(handover)),
         }
-        if !catalog.is_partitioned() && catalog.split_epoch() > 0 {
+        map.merge_owners(catalog.slot_owners());
+        let paused = catalog.owned_slots().difference(catalog.active_slots());
+        map.set_local_pause(LocalPause {
+            group: catalog.group_id(),
+            slots: paused.union(&catalog.slots_promised_to_split()),
+            count: catalog.pause_count(),
+        });
+        if !catalog.is_partitioned() && (catalog.split_epoch() > 0 || catalog.has_seen_moves()) {
             map.clear_if_single_group();
         }
         if map.version() != changes {
@@ -169,8 +191,17 @@ impl Groups {
     /// The routes, if they have changed since the last call.
     pub fn take_changed_routes(&self) -> Option<Routes> {
         let map = self.cluster.group_map.borrow();
-        let route = |id| (id, map.leader(id).map(|leader| leader.address.client()));
-        let routes = Routes(map.ids().map(route).collect());
+        let mut routes = Vec::new();
+        for id in map.ids() {
+            let leader = map.leader(id).map(|leader| leader.address.client());
+            routes.extend(
+                map.routed_slots(id)
+                    .ranges()
+                    .map(|range| (range.start, id, leader.clone())),
+            );
+        }
+        routes.sort();
+        let routes = Routes(routes.into());
         (self.gossip.routes.replace(routes.clone()) != routes).then_some(routes)
     }
 
@@ -207,14 +238,20 @@ impl Groups {
             .iter()
             .filter(|peer| peer.destination_group.is_none());
         let (key_count, bytes) = self.usage.borrow().size();
-        let mut slots = catalog.slots();
+        let mut slots = catalog.home_range();
         if slots.start != self.group().id() || slots.count() == 0 {
-            slots = self.cluster.group_map.borrow().route(self.group().id());
+            slots = self
+                .cluster
+                .group_map
+                .borrow()
+                .home_range_around(self.group().id());
             slots.start = self.group().id();
         }
         let leader_id = state.leader.filter(|_| state.has_quorum);
         GroupView {
-            slots,
+            home_range: slots,
+            slots: SlotSet::all(),
+            outgoing: self.outgoing_move_report(&catalog),
             epoch: self.group().epoch(),
             is_undecided: false,
             term: display_term(state.term),
@@ -234,7 +271,7 @@ impl Groups {
     }
 
     fn has_local_report(&self) -> bool {
-        let slots = self.catalog.borrow().slots();
+        let slots = self.catalog.borrow().home_range();
         (1..crate::base::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
     }
 
@@ -274,14 +311,10 @@ impl Groups {
         let mut reports: Vec<GroupView> = self.local_report().into_iter().collect();
         if full_map {
             let mut known = self.cluster.group_map.borrow().reports();
-            known.retain(|group| {
-                reports
-                    .iter()
-                    .all(|local| local.slots.start != group.slots.start)
-            });
+            known.retain(|group| reports.iter().all(|local| local.id() != group.id()));
             reports.extend(known);
         }
-        group_map::encode(&reports)
+        group_map::encode(&reports, self.cluster.group_map.borrow().owners())
     }
 
     /// Merges another node's encoded reports into the map.
@@ -312,9 +345,8 @@ impl Groups {
     pub(super) fn gossip_when_due(self: &Rc<Self>) {
         let has_groups =
             !self.cluster.group_map.borrow().is_empty() || self.catalog().is_partitioned();
-        // An aborted split may have left a map on disk.
-        let has_stored =
-            self.gossip.stored_map.borrow().len() > 1 || self.gossip.is_first_round_due();
+        // An aborted split or a retired group may have left an outdated map on disk.
+        let has_stored = !self.is_map_stored() || self.gossip.is_first_round_due();
         if !has_groups && !has_stored && !self.gossip.awaits_first_report.get() {
             return;
         }

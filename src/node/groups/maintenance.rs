@@ -51,10 +51,13 @@ impl Groups {
             }
             return;
         }
-        if !self.is_leader_with_quorum() || catalog.slots().start != self.group().id() {
+        if !self.is_leader_with_quorum() || catalog.group_id() != self.group().id() {
             return;
         }
         self.sync_shared_catalog_if_stale();
+        if self.run_move_maintenance(&catalog) {
+            return;
+        }
         if let Some(owner) = self.conflicting_slot_owner(&catalog) {
             self.spawn_step(
                 MaintenanceStep::CedeSlots(owner),
@@ -67,7 +70,7 @@ impl Groups {
 
     /// Another group that owns slots which the local log still assigns to this group.
     fn conflicting_slot_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
-        let (map, slots) = (self.cluster.group_map.borrow(), catalog.slots());
+        let (map, slots) = (self.cluster.group_map.borrow(), catalog.home_range());
         let next = map
             .groups_with_final_split()
             .find(|peer| peer.group > slots.start)?;
@@ -95,7 +98,7 @@ impl Groups {
         }
         match catalog.has_unowned_keys() {
             true => (catalog.last_child_group().is_none_or(has_had_leader))
-                .then_some(MaintenanceStep::DropUnownedKeys(catalog.slots().end)),
+                .then_some(MaintenanceStep::DropUnownedKeys(catalog.home_range().end)),
             false => (catalog.planned_group_count() > 1).then_some(MaintenanceStep::FormNextGroup),
         }
     }
@@ -151,7 +154,7 @@ impl Groups {
              what was written to them here since is dropped"
         );
         self.wait_until(SPLIT_WAIT_MS, || {
-            !self.catalog.borrow().slots().contains(group)
+            !self.catalog.borrow().home_range().contains(group)
         })
         .await;
         Ok(())
@@ -183,7 +186,7 @@ impl Groups {
         for id in &ids {
             self.group().demote(*id).await?;
         }
-        let slot = usize::from(catalog.slots().end) * (planned - 1) / planned;
+        let slot = usize::from(catalog.home_range().end) * (planned - 1) / planned;
         self.split_group(ids, Some(slot as u16), true).await
     }
 }

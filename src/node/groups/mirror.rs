@@ -62,7 +62,7 @@ impl Groups {
     /// that group's catalog rows.
     pub fn serve_catalog_difference(&self, inventory: &[u8]) -> Bytes {
         let catalog = self.catalog();
-        if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.local.is_witness {
+        if self.group().id() != 0 || catalog.group_id() != 0 || self.cluster.local.is_witness {
             return rpc::error("this node does not have the shared catalog");
         }
         match CatalogChange::from_bytes(inventory) {
@@ -137,7 +137,7 @@ impl Groups {
 
     /// Fetches and applies the first group's changes. Returns `None` unless this group's catalog has advanced.
     async fn fetch_shared_catalog(self: &Rc<Self>) -> Option<()> {
-        let catalog = Some(self.catalog()).filter(|catalog| catalog.slots().start != 0)?;
+        let catalog = Some(self.catalog()).filter(|catalog| catalog.group_id() != 0)?;
         if self.leader_of(0).is_none() {
             self.poll_group(0, true).await;
         }

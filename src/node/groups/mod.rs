@@ -1,7 +1,7 @@
 //! Partitioning: coordinates this node's Raft group with the other groups. Runs on the core that runs Raft.
 //!
-//! Each group serves one range of slots. A *split* turns some of a group's learners into a new group, which takes over
-//! the upper part of the range. The *shared catalog* holds the settings, users and scripts that all groups have in
+//! Each group serves some of the slots. A *split* turns some of a group's learners into a new group, which takes over
+//! the upper part of them. The *shared catalog* holds the settings, users and scripts that all groups have in
 //! common. It is a section of the *catalog*, a group's replicated state other than keys.
 //!
 //! | file | what it does |
@@ -11,6 +11,7 @@
 //! | `decision` | commits the split by handing the slots to the new group, or aborts it |
 //! | `maintenance` | after a split, the leader removes the moved learners and keys, and continues a bootstrap |
 //! | `unowned` | makes the replicas delete the keys that belong to another group after a split |
+//! | `moves` | moves slots between groups, and retires a group without slots |
 //! | `gossip`, `caller` | keep the *group map* (each group's slots, leader and members) current |
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
@@ -21,7 +22,8 @@
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/owned_slots.rs`, `shard/ownership.rs`).
 //! - A group is created by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
-//! - A group's id is its first slot. A slot belongs to the group with the highest id at or below that slot, among the
+//! - A group's id is the start of its home range. A slot that has never moved belongs to
+//!   the group with the highest id at or below that slot, among the
 //!   groups whose split is committed. If forced recoveries have left several incarnations of that group, the one with
 //!   the highest epoch owns the slot.
 //! - A forwarded command is sent again only if it has certainly not run, or is a read.
@@ -34,6 +36,7 @@
 //!   the groups' reports (see `group_map`).
 //! - `RunForwardedCommands` (81): the target group (u16), whether the commands change the shared catalog, then the
 //!   commands (see `order::remote`). For the response, see `serve`.
+//! - `MoveSlots` (91): see `moves/calls.rs`.
 //! - `WaitForForwardedWriteAcks` (82): the group (u16), a log index (u64), the required number of replicas (u8),
 //!   whether the entry must be on their disks, and a timeout in ms (u16). The response is the number of replicas that
 //!   have the entry (u8).
@@ -42,8 +45,8 @@
 //! - `UpdateSharedCatalog` (84): a revision of the shared catalog (u64). The empty response is sent once the node has
 //!   applied it.
 //! - `SplitObjections` (85) has no payload. The response is a text that says why a split needs `FORCE`, or is empty.
-//! - `SlotsIfNoUnownedKeys` (86) has no payload. The response is the start and end of the node's slot range (u16 each),
-//!   or is empty while the node still has keys outside that range.
+//! - `SlotsIfNoUnownedKeys` (86) has no payload. The response is the start and end of each range of slots that the node
+//!   keeps (u16 each; two zeros if there is none), or is empty while the node still has keys outside them.
 //! - `DecideSplit` (87): the old group (u16), the new group (u16), the new group's epoch (u32), and whether the new
 //!   group has committed its first entry. The response is 1 if the slots are handed over, 2 if the split was aborted, 3
 //!   if the old group has no handover but may have lost it in a forced recovery, and empty if the split is undecided.
@@ -60,6 +63,7 @@ mod forwarder_tests;
 mod gossip;
 mod maintenance;
 mod mirror;
+pub mod moves;
 mod objections;
 mod serve;
 mod split;
@@ -104,6 +108,8 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Poll interval for conditions that have no notification.
 const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+type SubmittedCommand = Option<futures::channel::oneshot::Receiver<Option<Bytes>>>;
+
 /// This node's partitioning state.
 pub struct Groups {
     cluster: Rc<Cluster>,
@@ -130,6 +136,7 @@ pub struct Groups {
     catalog_digest: Cell<Option<u64>>,
     is_fencing: Cell<bool>,
     fence_reason: OnceCell<String>,
+    moves: moves::MoveState,
 }
 
 /// A non-blocking lock that admits one task at a time.
@@ -170,6 +177,7 @@ impl Groups {
             catalog_digest: Cell::new(None),
             is_fencing: Cell::new(false),
             fence_reason: OnceCell::new(),
+            moves: moves::MoveState::default(),
         });
         groups.update_admission_gate();
         let weak: Weak<Groups> = Rc::downgrade(&groups);
@@ -184,7 +192,7 @@ impl Groups {
 
     pub fn on_catalog_change(&self, catalog: Arc<Catalog>) {
         self.is_maintenance_due
-            .set(catalog.awaited_split().is_some());
+            .set(catalog.awaited_split().is_some() || catalog.outgoing_move().is_some());
         self.catalog.replace(catalog);
         self.catalog_digest.set(None);
         self.apply_split_decisions();
@@ -194,7 +202,7 @@ impl Groups {
     /// Holds this node's commands back from the log while its group has no slots, or may have been superseded by a
     /// forced recovery without this node.
     fn update_admission_gate(&self) {
-        let slots = self.catalog.borrow().slots();
+        let slots = self.catalog.borrow().home_range();
         let is_in_doubt = self.is_fencing.get() || self.gossip.is_first_round_due();
         self.rpc()
             .sequencer
@@ -274,15 +282,25 @@ impl Groups {
         id: u16,
         arguments: &[&[u8]],
     ) -> Result<Reply, MembershipChangeError> {
+        self.await_internal_command(self.submit_internal_command(id, arguments))
+            .await
+    }
+
+    fn submit_internal_command(&self, id: u16, arguments: &[&[u8]]) -> SubmittedCommand {
         let (mut command, mut request) =
             (Vec::new(), RemoteRequest::with_durability(Durability::High));
         mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         let is_read = by_id(id).is_some_and(|spec| !spec.writes());
         request.push(&command, is_read, Protocol::Resp2);
-        let submitted = self
-            .rpc()
+        self.rpc()
             .sequencer
-            .submit_proxied_request(request.to_bytes(), None);
+            .submit_proxied_request(request.to_bytes(), None)
+    }
+
+    async fn await_internal_command(
+        &self,
+        submitted: SubmittedCommand,
+    ) -> Result<Reply, MembershipChangeError> {
         let response = self
             .unless_stopped(submitted.ok_or(Unavailable::NoLeader)?)
             .await;
@@ -399,7 +417,8 @@ impl Partitioner for Groups {
 
     fn destination_group(&self, address: &str) -> Option<u16> {
         let group = self.catalog().group_of_moved_node(address);
-        group.filter(|group| *group != self.group().id())
+        let is_retired = |group: u16| self.cluster.group_map.borrow().owners().is_retired(group);
+        group.filter(|group| *group != self.group().id() && !is_retired(*group))
     }
 
     fn is_bootstrapping(&self) -> bool {
@@ -409,7 +428,7 @@ impl Partitioner for Groups {
     fn has_unknown_groups(&self) -> bool {
         let map = self.cluster.group_map.borrow();
         let has_split =
-            self.catalog().slots().count() < crate::base::slot::SLOTS || !map.is_empty();
+            self.catalog().home_range().count() < crate::base::slot::SLOTS || !map.is_empty();
         has_split && map.has_unmapped_slots()
     }
 }

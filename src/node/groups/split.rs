@@ -18,6 +18,7 @@ use crate::base::limits::{
     SPLIT_WAIT_MS,
 };
 use crate::base::slot::{SLOTS, SlotRange};
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, SplitAttempt, version};
 use crate::command::group_split::MEASURE_SLOT_SIZES_ID;
 use crate::net::resp::owned::Reply;
@@ -71,25 +72,29 @@ impl Groups {
         self.check_learners_caught_up(&learners).await?;
         let split_slot = match slot {
             Some(slot) => slot,
-            None => median_slot(&self.slot_sizes().await?, self.catalog().slots()),
+            None => median_slot(&self.slot_sizes().await?, self.catalog().owned_slots()),
         };
+        let group = id_of_new_group(&self.catalog(), split_slot)?;
         self.compare_digests(&learners).await?;
         self.check_split_objections(&ids, force).await?;
         self.check_learners_caught_up(&learners).await?;
         // The digest comparison has committed entries in this term, so this node's catalog is now up to date.
         self.check_sole_slot_owner().await?;
         check_catalog_allows_split(&self.catalog(), Some(split_slot))?;
+        if self.catalog().has_seen_moves() {
+            self.run_move_step("plan-split", &[&group, &split_slot])
+                .await?;
+        }
         if self.group().status().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
         }
         let epoch = self.new_group_epoch()?;
         self.rpc().leaving_learners.replace(ids.clone());
         self.rpc().sequencer.reject_batches_from_nodes(&ids);
-        let split = self.group().split(&ids, split_slot, epoch).await;
+        let split = self.group().split(&ids, group, epoch).await;
         self.rpc().leaving_learners.take();
         split?;
         if let Some(epoch) = epoch {
-            let group = split_slot;
             self.wait_for_split_decision(SplitAttempt { group, epoch })
                 .await?;
         }
@@ -98,7 +103,7 @@ impl Groups {
             "split: slots from {split_slot} on belong to the new group of {}",
             addresses.join(", ")
         );
-        self.wait_for_new_group_leader(split_slot).await;
+        self.wait_for_new_group_leader(group).await;
         self.store_map_if_changed();
         self.wait_until(GOSSIP_INTERVAL_MS, || self.is_map_stored())
             .await;
@@ -120,10 +125,10 @@ impl Groups {
 
     /// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
     /// new group on those slots would supersede that owner, which would then drop its keys.
-    async fn check_sole_slot_owner(&self) -> Result<(), MembershipChangeError> {
+    pub(super) async fn check_sole_slot_owner(&self) -> Result<(), MembershipChangeError> {
         let conflict = || {
             let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
-            let slots = catalog.slots();
+            let slots = catalog.home_range();
             let mut others = map
                 .groups_with_final_split()
                 .map(|one| one.group)
@@ -168,7 +173,7 @@ impl Groups {
     }
 
     /// Measures the data in each slot, in bytes.
-    async fn slot_sizes(&self) -> Result<Vec<u64>, MembershipChangeError> {
+    pub(super) async fn slot_sizes(&self) -> Result<Vec<u64>, MembershipChangeError> {
         let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new());
         while let Some(slice) = walk.current_slice() {
             let Reply::Array(shard_replies) = self
@@ -277,7 +282,7 @@ fn check_catalog_allows_split(
     catalog: &Catalog,
     slot: Option<u16>,
 ) -> Result<(), MembershipChangeError> {
-    let slots = catalog.slots();
+    let slots = catalog.owned_slots();
     if catalog.has_active_source() {
         return invalid_request_error(
             "the cluster replicates from another server: end that with REPLICAOF NO ONE",
@@ -287,14 +292,21 @@ fn check_catalog_allows_split(
         return invalid_request_error("a cluster with eventual databases cannot be partitioned");
     }
     if slots.count() < 2 {
-        return invalid_request_error("this group has a single slot");
+        return invalid_request_error(if slots.is_empty() {
+            "this group has no slots"
+        } else {
+            "this group has a single slot"
+        });
     }
-    if slot.is_some_and(|slot| catalog.change_to_release_slots(slot).is_none()) {
+    let (first, last) = (slots.first().unwrap_or(0), slots.iter().last().unwrap_or(0));
+    if slot.is_some_and(|slot| slot <= first || slot > last) {
         return invalid_request_error(format!(
-            "SLOT must be from {} to {} in this group",
-            slots.start + 1,
-            slots.last()
+            "SLOT must be from {} to {last} in this group",
+            first + 1
         ));
+    }
+    if catalog.outgoing_move().is_some() || catalog.import().is_some() {
+        return retryable_error("a slot move is in progress");
     }
     if catalog.undecided_split().is_some() {
         return retryable_error("another split is in progress");
@@ -305,17 +317,36 @@ fn check_catalog_allows_split(
     }
 }
 
+/// The id of the group that takes the slots from `slot` on. Ids come from the parent's home range, which makes them
+/// unique. After moves that range may not contain `slot`.
+fn id_of_new_group(catalog: &Catalog, slot: u16) -> Result<u16, MembershipChangeError> {
+    let SlotRange { start, end } = catalog.home_range();
+    let wanted = if start < slot && slot < end {
+        slot
+    } else {
+        start.midpoint(end)
+    };
+    let free = (start + 1..end).filter(|id| !catalog.slot_owners().is_retired(*id));
+    let exhausted = || invalid_request_error("this group has no group ids left: split another one");
+    free.min_by_key(|id| id.abs_diff(wanted))
+        .map_or_else(exhausted, Ok)
+}
+
 /// The slot that divides the data most evenly. `weights` holds the bytes in each slot. Ties go to the slot nearest to
 /// the middle of the range.
-fn median_slot(weights: &[u64], slots: SlotRange) -> u16 {
+fn median_slot(weights: &[u64], slots: &SlotSet) -> u16 {
     let weight = |slot: u16| weights[usize::from(slot)];
-    let total: u64 = (slots.start..slots.end).map(weight).sum();
-    let (middle, mut below) = (slots.start.midpoint(slots.end), 0);
-    let candidates = (slots.start + 1..slots.end).map(|slot| {
-        below += weight(slot - 1);
-        (below.abs_diff(total - below), slot.abs_diff(middle), slot)
+    let slots = Vec::from_iter(slots.iter());
+    let (total, mut below) = (slots.iter().map(|slot| weight(*slot)).sum::<u64>(), 0);
+    let candidates = (1..slots.len()).map(|index| {
+        below += weight(slots[index - 1]);
+        (
+            below.abs_diff(total - below),
+            index.abs_diff(slots.len() / 2),
+            slots[index],
+        )
     });
-    candidates.min().map_or(middle, |(.., slot)| slot)
+    candidates.min().map_or(0, |(.., slot)| slot)
 }
 
 #[cfg(test)]
@@ -338,7 +369,7 @@ mod tests {
             let mut weights = vec![0; SLOTS];
             keys.iter()
                 .for_each(|(slot, bytes)| weights[*slot] = *bytes);
-            assert_eq!(median_slot(&weights, slots), expected, "{keys:?}");
+            assert_eq!(median_slot(&weights, &slots.into()), expected, "{keys:?}");
         }
     }
 }

@@ -160,8 +160,7 @@ impl ClusterSurvey {
             .map
             .ids()
             .filter_map(|id| Some((self.map.report(id)?, self.leader(id)?)));
-        let (_, leader) =
-            with_leader.max_by_key(|(group, _)| (group.slots.start == 0, group.revision))?;
+        let (_, leader) = with_leader.max_by_key(|(group, _)| (group.id() == 0, group.revision))?;
         let call = transport.call(
             &leader.address,
             request_header(PeerCall::SharedCatalog, self.cluster_id?).freeze(),

@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SLOT_CLEANUP_POLL_MS, SPLIT_WAIT_MS};
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, DROP_UNOWNED_KEYS_ID, FINISH_KEY_DROP_ID};
 use crate::net::resp::owned::Reply;
@@ -25,8 +25,11 @@ use super::{Groups, ok_response};
 
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(SLOT_CLEANUP_POLL_MS);
 
-fn encode_slots(slots: SlotRange) -> Vec<u8> {
-    [slots.start.to_le_bytes(), slots.end.to_le_bytes()].concat()
+fn encode_slots(slots: &SlotSet) -> Vec<u8> {
+    let bounds = slots.ranges().flat_map(|range| [range.start, range.end]);
+    let mut bytes = Vec::from_iter(bounds.flat_map(u16::to_le_bytes));
+    bytes.resize(bytes.len().max(4), 0);
+    bytes
 }
 
 impl Groups {
@@ -39,8 +42,7 @@ impl Groups {
         if self.catalog().version() >= version::THIRD {
             self.run_internal_command(ALLOW_KEY_DROP_ID, &[end_arg.as_bytes()])
                 .await?;
-            let start = self.catalog().slots().start;
-            self.wait_until_keys_dropped(SlotRange { start, end }, term)
+            self.wait_until_keys_dropped(self.catalog().kept_slots(), term)
                 .await?;
         } else {
             self.drop_keys_through_log(&end_arg, term).await?;
@@ -49,9 +51,15 @@ impl Groups {
             .await?;
         let has_arrived = || !self.catalog.borrow().has_unowned_keys();
         self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
+        let catalog = self.catalog();
+        let what = if catalog.has_seen_moves() {
+            "cleanup"
+        } else {
+            "split"
+        };
         tracing::info!(
-            "split complete: this group serves slots {}, and holds no other keys",
-            self.catalog().slots()
+            "{what} complete: this group serves slots {}, and holds no other keys",
+            catalog.owned_slots()
         );
         Ok(())
     }
@@ -60,13 +68,13 @@ impl Groups {
     /// as this node took, or [`SPLIT_WAIT_MS`] if that is longer.
     async fn wait_until_keys_dropped(
         &self,
-        slots: SlotRange,
+        slots: &SlotSet,
         term: u64,
     ) -> Result<(), MembershipChangeError> {
         let started = Instant::now();
-        while self.usage.borrow().slots_if_no_unowned_keys() != Some(slots) {
+        while self.usage.borrow().slots_if_no_unowned_keys().as_ref() != Some(slots) {
             self.check_still_leader(term)?;
-            if self.has_stopped() || self.catalog().slots() != slots {
+            if self.has_stopped() || self.catalog().kept_slots() != slots {
                 return Err(MembershipChangeError::Timeout(
                     "the drop was interrupted".into(),
                 ));
@@ -82,7 +90,7 @@ impl Groups {
     }
 
     /// Whether another member reports that it still has keys outside `slots`.
-    async fn is_any_member_dropping_keys(&self, slots: SlotRange) -> bool {
+    async fn is_any_member_dropping_keys(&self, slots: &SlotSet) -> bool {
         let state = self.group().state();
         let is_dropping = async |peer: &MemberState| {
             let (address, request) = (
@@ -104,7 +112,7 @@ impl Groups {
     /// Responds with this node's slot range, or with an empty payload while the node still has unowned keys.
     pub fn serve_slots_if_no_unowned_keys(&self) -> Bytes {
         let slots = self.usage.borrow().slots_if_no_unowned_keys();
-        ok_response(&slots.map(encode_slots).unwrap_or_default())
+        ok_response(&slots.as_ref().map(encode_slots).unwrap_or_default())
     }
 
     /// Deletes the unowned keys with one log entry for each slice of the keyspace. Used below cluster version 3.
@@ -128,7 +136,7 @@ impl Groups {
         Ok(())
     }
 
-    fn check_still_leader(&self, term: u64) -> Result<(), MembershipChangeError> {
+    pub(super) fn check_still_leader(&self, term: u64) -> Result<(), MembershipChangeError> {
         match self.is_leader_with_quorum() && self.group().status().term == term {
             true => Ok(()),
             false => Err(Unavailable::NoLeader.into()),

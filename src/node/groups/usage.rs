@@ -9,7 +9,7 @@ use crate::base::limits::{
     SPLIT_INCOMPATIBLE_COMMAND_NAMES_MAX, SPLIT_INCOMPATIBLE_COMMAND_WINDOW_MS,
 };
 use crate::base::metrics::Fields;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::base::sync::Mutex;
 
 /// The ways in which a split affects a command.
@@ -37,8 +37,8 @@ pub struct PartitioningStats(Arc<Mutex<NodeTotals>>);
 #[derive(Default)]
 struct NodeTotals {
     cores: Vec<CoreReport>,
-    /// For each shard: the slot range that it serves, or `None` while it has keys outside that range.
-    slots_if_no_unowned_keys: BTreeMap<usize, Option<SlotRange>>,
+    /// For each shard: the slots that it keeps, or `None` while it has keys outside them.
+    slots_if_no_unowned_keys: BTreeMap<usize, Option<SlotSet>>,
     counters: [ImpactCounter; IMPACT_NAMES.len()],
 }
 
@@ -158,16 +158,16 @@ impl PartitioningStats {
         }
     }
 
-    pub fn set_slots_if_no_unowned_keys(&self, shard: usize, slots: Option<SlotRange>) {
+    pub fn set_slots_if_no_unowned_keys(&self, shard: usize, slots: Option<SlotSet>) {
         self.0.lock().slots_if_no_unowned_keys.insert(shard, slots);
     }
 
-    /// The slot range that this node serves, if all shards agree on it and none has keys outside it.
-    pub fn slots_if_no_unowned_keys(&self) -> Option<SlotRange> {
+    /// The slots that this node keeps, if all shards agree on them and none has keys outside them.
+    pub fn slots_if_no_unowned_keys(&self) -> Option<SlotSet> {
         let totals = self.0.lock();
         let mut shards = totals.slots_if_no_unowned_keys.values();
-        let first = *shards.next()?;
-        first.filter(|_| shards.all(|slots| *slots == first))
+        let first = shards.next()?;
+        first.clone().filter(|_| shards.all(|slots| slots == first))
     }
 
     #[cold]

@@ -131,6 +131,11 @@ impl Eviction {
         is_over && (!self.is_eviction_allowed || self.is_out_of_evictable_keys)
     }
 
+    /// The bytes that can be added before the limit is reached; `None` without a limit.
+    pub fn free_bytes(&self) -> Option<u64> {
+        (self.limit_bytes > 0).then(|| self.limit_bytes.saturating_sub(self.usage.bytes()))
+    }
+
     /// Whether an entry may be due even without new writes: for evictions, or for the writes that wait for them.
     pub fn needs_eviction_entry(&self) -> bool {
         self.holding_since_ms.is_some() || !self.candidates.is_empty() && self.excess_bytes(0) > 0
@@ -293,6 +298,11 @@ impl Sequencer {
     pub fn is_memory_full(&self) -> bool {
         self.eviction().is_memory_full()
     }
+
+    /// The bytes that can be added before `maxmemory` is reached; `None` without a limit.
+    pub fn free_memory_bytes(&self) -> Option<u64> {
+        self.eviction().free_bytes()
+    }
 }
 
 #[cfg(test)]
@@ -325,7 +335,8 @@ mod tests {
             eviction.start_iteration();
             let bytes = eviction.candidate_bytes_wanted(|| now_ms).unwrap();
             let search = eviction.start_search(bytes, 1);
-            let victims = keyspace.find_victims(&mut pool, &policy, search, now_ms, rand::random);
+            let victims =
+                keyspace.find_victims(&mut pool, &policy, search, now_ms, rand::random, |_| true);
             eviction.add_candidates(victims, now_ms);
             eviction.candidates.len()
         };

@@ -308,8 +308,8 @@ impl RaftCore {
         let is_standalone = raft_status.role == RaftRole::Standalone;
         let mut common_version = proposer.common_version.take();
         let current = catalog.version();
-        let is_partitioned =
-            catalog.slots() != SlotRange::ALL || !self.state_machine.group_map.borrow().is_empty();
+        let is_partitioned = catalog.home_range() != SlotRange::ALL
+            || !self.state_machine.group_map.borrow().is_empty();
         let has_others = !is_standalone || is_partitioned;
         if current < version::supported()
             && (!has_others || has_poll_interval_passed(proposer.versions_polled_ms.get()))

@@ -20,7 +20,7 @@ use futures::future::{join, join_all};
 use crate::base::clock;
 use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::{Fatal, WITHHELD_VOTE_MESSAGE};
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::catalog;
 use crate::node::cluster::membership::{self, generate_id};
 use crate::node::cluster::probe::{self, LogEnd};
@@ -82,13 +82,13 @@ pub fn recover(config: &Config, recovery: &RecoveryOptions) -> Result<String, Fa
 
 /// The slot range whose keys the `restore` tool has written to the directory; all slots if there is no record of a
 /// restore.
-fn restored_slots(directory: &Path) -> Result<SlotRange, Fatal> {
+fn restored_slots(directory: &Path) -> Result<SlotSet, Fatal> {
     let path = directory.join(catalog::directory::RESTORED_SLOTS_FILE);
     match std::fs::read(&path) {
         Ok(text) => parse_slots(text.trim_ascii()).map_err(|reason| Fatal::Corrupt {
             what: format!("{}: {reason}", path.display()),
         }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SlotRange::ALL),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SlotSet::all()),
         Err(error) => Err(Fatal::io("reading", path, error)),
     }
 }
@@ -110,7 +110,7 @@ pub async fn recover_with_storage(
     storage: PersistentState,
     recovery: &RecoveryOptions,
     version: u16,
-    restored: SlotRange,
+    restored: SlotSet,
 ) -> Result<String, Fatal> {
     let (log, meta, store) = (storage.log, storage.meta, storage.store);
     let withholds_vote = (storage.may_have_lost_entries || withheld_vote::needs_catch_up(&meta))
@@ -159,7 +159,7 @@ pub async fn recover_with_storage(
     let missing = group.assume_down_error();
     let refusal = survey_result
         .rejection_reason(recovery)
-        .or(group.rejection_reason(recovery, restored));
+        .or(group.rejection_reason(recovery, &restored));
     if let Some(reason) = refusal.or(missing.clone().filter(|_| recovery.is_confirmed)) {
         return Err(Fatal::Setup(format!(
             "{report}\n\n{reason} Nothing was changed."
@@ -193,13 +193,13 @@ pub async fn recover_with_storage(
     write.await.map_err(failed)?;
     clear_loss_marker(&*log)?;
     log.close().await.map_err(failed)?;
-    let steps = operator_instructions(group.slots(), &address.to_string());
+    let steps = operator_instructions(&group.slots(), &address.to_string());
     Ok(format!("{report}\n\n{steps}"))
 }
 
 /// Instructions for the operator, shown once the node at `address` has been recovered with `slots`.
-fn operator_instructions(slots: SlotRange, address: &str) -> String {
-    let (what, options) = match slots == SlotRange::ALL {
+fn operator_instructions(slots: &SlotSet, address: &str) -> String {
+    let (what, options) = match slots.is_all() {
         true => (
             "a single-node cluster",
             " or with the original bootstrap options",

@@ -21,12 +21,14 @@ use crate::base::clock;
 use crate::base::config::{Config, RecoveryOptions};
 use crate::base::limits::{RECOVERY_EPOCH_OFFSET_COUNT, RECOVERY_EPOCH_STEP};
 use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{CatalogChange, SplitAttempt, version};
 use crate::command::group_split::RELEASE_SLOTS_ID;
 use crate::command::handover::{
     ADOPT_CATALOG_ID, BECOME_GROUP_ID, BUMP_REVISION_ID, CEDE_SLOTS_ID, RECORD_RECOVERY_ID,
     TAKE_SLOT_OWNERSHIP_ID,
 };
+use crate::command::moves::ADOPT_OWNERS_ID;
 use crate::command::{CATALOG_CHANGE_ID, mutation};
 use crate::node::cluster::cluster_id;
 use crate::node::cluster::view::MemberView;
@@ -182,7 +184,7 @@ impl GroupRecovery {
     /// The groups in `--assume-down` whose ids (first slots) lie within this group's slots. No responding node knows
     /// them.
     fn unknown_assumed_down_groups(&self) -> impl Iterator<Item = u16> {
-        let inside = self.group + 1..self.slots().end;
+        let inside = self.group + 1..self.home_range().end;
         self.assumed_down.range(inside).copied()
     }
 
@@ -206,13 +208,16 @@ impl GroupRecovery {
         !self.is_restored && self.survey.map.epoch(self.group) > Some(self.epoch)
     }
 
-    /// The reason to reject the recovery, if any. `restored` is the slot range whose keys the directory holds.
+    /// The reason to reject the recovery, if any. `restored` is the slots whose keys the directory holds.
     pub fn rejection_reason(
         &self,
         recovery: &RecoveryOptions,
-        restored: SlotRange,
+        restored: &SlotSet,
     ) -> Option<String> {
         let (survey, group, slots) = (&self.survey, self.group, self.slots());
+        if survey.map.owners().is_retired(group) {
+            return Some(format!("Group {group} has been retired."));
+        }
         if let Some(leader) = survey.leader(group) {
             return Some(format!(
                 "Group {group} is running, led by {}.",
@@ -236,7 +241,7 @@ impl GroupRecovery {
             Some("No node of a partitioned cluster answers: name one with --join.".into())
         } else if survey.map.epoch(group).is_none() {
             Some(format!("The cluster has no group {group}."))
-        } else if restored.start > slots.start || restored.end < slots.end {
+        } else if !slots.is_subset(restored) {
             Some(format!(
                 "This directory was restored with slots {restored}, but group {group} has slots {slots}: restore \
                  again with --slots {slots}."
@@ -285,7 +290,11 @@ impl GroupRecovery {
     }
 
     /// The slots that the group will have.
-    pub fn slots(&self) -> SlotRange {
+    pub fn slots(&self) -> SlotSet {
+        self.survey.map.owners().slots_of(self.home_range())
+    }
+
+    fn home_range(&self) -> SlotRange {
         SlotRange {
             start: self.group,
             end: self
@@ -340,6 +349,10 @@ impl GroupRecovery {
         if self.is_restored {
             push(BECOME_GROUP_ID, &[&digits(self.group.into())]);
         }
+        let owners = self.survey.map.owners();
+        if !owners.is_empty() {
+            push(ADOPT_OWNERS_ID, &[owners.to_string().as_bytes()]);
+        }
         if let Some(next) = next {
             push(
                 CEDE_SLOTS_ID,
@@ -384,6 +397,18 @@ impl fmt::Display for GroupRecovery {
                 self.slots()
             )?;
         }
+        let moved = self
+            .survey
+            .map
+            .owners()
+            .slots_where(|claim| claim.epoch > 0)
+            .intersection(&self.slots());
+        if !moved.is_empty() && !self.is_restored {
+            write!(
+                f,
+                "\nSlots {moved} came to it by moves. If this node missed part of a move, keys from before it are lost too."
+            )?;
+        }
         if self.is_superseded() {
             let nodes: Vec<String> = self.data_nodes().map(|one| one.address.client()).collect();
             write!(
@@ -396,7 +421,7 @@ impl fmt::Display for GroupRecovery {
             write!(
                 f,
                 "\nGroup {group} has slots {}, ",
-                self.survey.map.route(group)
+                self.survey.map.routed_slots(group)
             )?;
             match self.survey.leader(group) {
                 Some(leader) => write!(f, "and is led by {}.", leader.address.client())?,

@@ -37,7 +37,7 @@ impl RaftCore {
     pub fn topology(&self) -> Topology {
         let groups = self.groups.as_ref();
         let standalone = || Topology {
-            owned_slots: Some(crate::base::slot::SlotRange::ALL),
+            owned_slots: Some(crate::base::slot_set::SlotSet::all()),
             ..Topology::default()
         };
         groups.map_or_else(standalone, |groups| groups.topology())

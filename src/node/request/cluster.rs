@@ -6,9 +6,11 @@ use crate::net::resp::{Error, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
 use crate::node::cluster::view::ClusterChange;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Continuation, CoreRequest};
+use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse};
+use crate::node::groups::moves::MoveCommand;
 use crate::node::groups::usage::SplitImpact;
-use crate::node::raft_core::SaveKind;
+use crate::node::raft_core::{RaftCore, SaveKind};
+use crate::rt;
 
 use super::handlers::SessionHandlers;
 
@@ -69,6 +71,9 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("raft|demote", change_cluster),
     ("raft|transfer", change_cluster),
     ("raft|split", change_cluster),
+    ("raft|move", move_slots),
+    ("raft|retire", move_slots),
+    ("raft|slotsizes", move_slots),
     ("raft|groups", cluster_view_handler!(RaftGroups)),
 ];
 
@@ -133,6 +138,37 @@ fn change_cluster(engine: &mut Engine, client: &mut Client, request: Request<'_>
         ),
         Err(reason) => engine.refuse(client, Error::new(format!("ERR {reason}"))),
     }
+}
+
+/// `RAFT MOVE|RETIRE|SLOTSIZES ..`
+fn move_slots(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let words = Vec::from_iter(request.args.iter_from(1).map(String::from_utf8_lossy));
+    match MoveCommand::parse(&words.join(" ")) {
+        Ok(command) => engine.query_raft_core(
+            client,
+            request.id,
+            CoreRequest::Move(command),
+            Continuation::Status,
+        ),
+        Err(error) => engine.refuse(client, error),
+    }
+}
+
+pub(super) fn spawn_move_command(
+    raft: &RaftCore,
+    command: MoveCommand,
+    respond: impl FnOnce(CoreResponse) + 'static,
+) {
+    let groups = raft.groups.clone();
+    rt::spawn(async move {
+        let result = match groups {
+            Some(groups) => groups.run_move_command(command).await,
+            None => Err(Error::from_static(
+                "ERR this node has no peer port: set peer-port",
+            )),
+        };
+        respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));
+    });
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: scans the selected database, once the

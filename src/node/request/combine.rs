@@ -172,6 +172,7 @@ impl Engine {
             Continuation::Acks(wait) => wait.reply(),
             Continuation::Status => match responses.first() {
                 Some(CoreResponse::Status(status)) => Reply::Simple(status),
+                Some(CoreResponse::Reply(reply)) => reply.clone(),
                 _ => Reply::Null,
             },
             Continuation::Cluster(query) => match responses.first() {

@@ -19,6 +19,7 @@ use crate::node::core::slot_scan::SlotScan;
 use crate::rt;
 use crate::shard::UnblockReason;
 
+use super::cluster::spawn_move_command;
 use super::{save, script, sentinel};
 
 impl Engine {
@@ -198,6 +199,7 @@ impl Engine {
             | CoreRequest::CancelCheckpoint
             | CoreRequest::Sync(_)
             | CoreRequest::ChangeCluster(_)
+            | CoreRequest::Move(_)
             | CoreRequest::PeerSubscriptions(_) => {
                 return self.spawn_request_task(origin_core, request_id, request);
             }
@@ -291,14 +293,10 @@ impl Engine {
             }
             CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),
             CoreRequest::ChangeCluster(requested) => {
-                let cluster = raft.cluster.clone();
+                let (cluster, change) = (raft.cluster.clone(), requested.to_string());
                 rt::spawn(async move {
                     let result = match cluster {
-                        Some(cluster) => {
-                            cluster
-                                .request_membership_change(&requested.to_string())
-                                .await
-                        }
+                        Some(cluster) => cluster.request_membership_change(&change).await,
                         None => Err(Error::from_static(
                             "ERR this node has no peer port: set peer-port",
                         )),
@@ -306,6 +304,7 @@ impl Engine {
                     respond(CoreResponse::from_result(result));
                 });
             }
+            CoreRequest::Move(command) => spawn_move_command(raft, command, respond),
             CoreRequest::KillPeerScripts { is_function } => {
                 script::kill_on_peers(raft, is_function, respond)
             }
@@ -319,10 +318,8 @@ impl Engine {
                 });
             }
             CoreRequest::Sync(request) => {
-                let started =
-                    self.outbox
-                        .psync
-                        .start_sync(request, raft, &self.catalog, self.now_ms);
+                let psync = &self.outbox.psync;
+                let started = psync.start_sync(request, raft, &self.catalog, self.now_ms);
                 respond(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
             }
             CoreRequest::CancelCheckpoint => respond(match raft.cancel_save() {

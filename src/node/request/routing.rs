@@ -54,8 +54,8 @@ impl Engine {
     /// settings, scripts) never does: its reply has to wait for the other groups.
     #[inline]
     pub(super) fn runs_in_local_group(&self, target: Placement) -> bool {
-        let slots = self.outbox.routing.slots;
-        slots.is_none_or(|slots| target != Placement::FirstGroup && target.can_run_in_slots(slots))
+        let served = self.outbox.routing.slots.as_ref();
+        served.is_none_or(|served| target != Placement::FirstGroup && served.can_run(target))
     }
 
     /// Whether a connection has commands in flight that were routed before the group's slots changed. They may still be
@@ -85,7 +85,7 @@ impl Engine {
             .routes
             .lookup(slot)
             .filter(|_| self.admission.redirects())?;
-        let leader = leader.filter(|_| group != self.catalog.slots().start)?;
+        let leader = leader.filter(|_| group != self.catalog.group_id())?;
         Some(Error::new(format!("MOVED {slot} {leader}")))
     }
 

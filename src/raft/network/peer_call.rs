@@ -135,6 +135,8 @@ peer_calls! {
     GroupReserved = 89,
     /// As `RunForwardedCommands`, with an id by which the outcome can be queried.
     RunForwardedCommandsWithId = 90,
+/// Asks a group's leader for its part in a slot move.
+MoveSlots = 91,
 }
 
 impl PeerCall {
@@ -192,6 +194,7 @@ mod tests {
             (88, PeerCall::SharedCatalog),
             (89, PeerCall::GroupReserved),
             (90, PeerCall::RunForwardedCommandsWithId),
+            (91, PeerCall::MoveSlots),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

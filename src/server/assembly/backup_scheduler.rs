@@ -16,7 +16,7 @@ use crossbeam::channel::{Sender, bounded};
 use crate::base::clock;
 use crate::base::config::{BackupPlan, Config};
 use crate::base::metrics::BackupInfo;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::base::sync::{Mutex, unpoisoned};
 use crate::psync::{GROUPS_FORMING_ERROR, Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED_ERROR;
@@ -47,7 +47,7 @@ struct SchedulerState {
     plan: Option<BackupPlan>,
     is_leader: bool,
     /// The hash slots of this node's Raft group.
-    slots: SlotRange,
+    slots: SlotSet,
     snapshot_request: Option<SnapshotRequest>,
     info: BackupInfo,
     is_stopped: bool,
@@ -57,7 +57,7 @@ struct SchedulerState {
 #[derive(PartialEq, Eq)]
 struct BackupJob {
     plan: BackupPlan,
-    slots: SlotRange,
+    slots: SlotSet,
     /// Whether this node leads one of several Raft groups. A change must wake the thread, because a newly split-off
     /// group gets its slots before it has a leader.
     leads_one_of_several_groups: bool,
@@ -83,14 +83,14 @@ impl BackupScheduler {
 
     /// Updates the leadership and the group's slots, and returns the pending snapshot request, if any. Called by the
     /// Raft core.
-    pub fn update(&self, is_leader: bool, slots: SlotRange) -> Option<SnapshotRequest> {
+    pub fn update(&self, is_leader: bool, slots: &SlotSet) -> Option<SnapshotRequest> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
             self.state_changed.notify_all();
         }
-        if state.slots != slots {
+        if state.slots != *slots {
             // Drop a pending request, because it was made for the old slots.
-            (state.slots, state.snapshot_request) = (slots, None);
+            (state.slots, state.snapshot_request) = (slots.clone(), None);
             self.state_changed.notify_all();
         }
         state.snapshot_request.take()
@@ -166,8 +166,8 @@ impl BackupScheduler {
             let plan = state.plan.clone().filter(|_| !state.is_stopped)?;
             let job = BackupJob {
                 plan,
-                slots: state.slots,
-                leads_one_of_several_groups: state.is_leader && state.slots != SlotRange::ALL,
+                slots: state.slots.clone(),
+                leads_one_of_several_groups: state.is_leader && !state.slots.is_all(),
             };
             if last_job.is_some_and(|last_job| last_job.slots != job.slots) {
                 (state.info.last_ms, state.info.last_bytes) = (0, 0);
@@ -186,14 +186,19 @@ impl BackupScheduler {
         takeover: &mut TakeoverTimer,
     ) -> Result<Duration, String> {
         let BackupJob { plan, slots, .. } = job;
+        if slots.is_empty() {
+            return Ok(RETRY_DELAY);
+        }
         let root = Location::parse(&plan.destination)?;
-        let location = root.for_group(*slots);
+        let location = root.for_group(slots);
         let now_s = clock::now_ms() / 1000;
         let start_s = now_s - now_s % plan.interval_s;
         let next = Duration::from_secs(start_s + plan.interval_s - now_s);
         let stored = location.list_dated_backups()?;
         let newest = self.update_status(&stored, now_s, start_s + plan.interval_s);
-        if newest.is_some_and(|newest| newest.started_s >= start_s) {
+        if newest.is_some_and(|newest| {
+            newest.started_s >= start_s && !root.has_newer_backup_elsewhere(slots, newest.started_s)
+        }) {
             self.state.lock().info.error = None;
             return Ok(next);
         }
@@ -208,15 +213,16 @@ impl BackupScheduler {
                 FOLLOWER_POLL_INTERVAL_S.min(takeover.takeover_at_s - now_s),
             ));
         }
-        let name = backup_store::backup_file_name(now_s);
-        let copied = self.write_backup(&location, &name, *slots)?;
+        root.await_later_second(slots);
+        let name = backup_store::backup_file_name(clock::now_ms() / 1000);
+        let copied = self.write_backup(&location, &name, slots)?;
         tracing::info!("backup {}: {copied}", location.path(&name).display());
         let mut state = self.state.lock();
         state.info.last_ms = clock::now_ms();
         (state.info.last_bytes, state.info.error) = (copied.bytes, None);
         drop(state);
         if plan.keep > 0 {
-            root.prune(*slots, plan.keep, &name)?;
+            root.prune(slots, plan.keep, &name)?;
         }
         Ok(Duration::ZERO)
     }
@@ -256,12 +262,12 @@ impl BackupScheduler {
         &self,
         location: &Location,
         name: &str,
-        slots: SlotRange,
+        slots: &SlotSet,
     ) -> Result<CopyStats, String> {
         let (request, response) = bounded(1);
         let mut state = self.state.lock();
-        if state.is_stopped || state.slots != slots {
-            return Err("the node has stopped, or its group was split".into());
+        if state.is_stopped || state.slots != *slots {
+            return Err("the node has stopped, or its group's slots have changed".into());
         }
         (state.info.is_running, state.snapshot_request) = (true, Some(request));
         drop(state);

@@ -21,7 +21,7 @@ pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
     is_stopping: AtomicBool,
-    /// The hash slots of this node's Raft group, and whether a group split is moving this node to a new group.
+    /// The home range of this node's Raft group, and whether a group split is moving this node to a new group.
     slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
     pub replicaof: Arc<ReplicaofState>,
@@ -79,12 +79,12 @@ impl NodeState {
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }
-        *self.slots.lock() = (engine.slots(), engine.is_changing_group());
+        *self.slots.lock() = (engine.home_range(), engine.is_changing_group());
         self.is_leader.store(is_leader, Ordering::Release);
         self.wake_watchers();
         self.replicaof
             .update(is_leader, engine.source(), engine.cluster_version());
-        let is_serving = is_serving && engine.slots().count() > 0;
+        let is_serving = is_serving && engine.home_range().count() > 0;
         if is_serving && let Some(request) = self.backups.update(is_leader, engine.slots()) {
             // The send fails only if the scheduler has ended.
             engine.back_up(move |pipe| drop(request.send(pipe)));
@@ -140,8 +140,8 @@ impl NodeState {
         self.is_loading.load(Ordering::Acquire)
     }
 
-    /// The hash slots of this node's Raft group.
-    pub fn slots(&self) -> SlotRange {
+    /// The home range of this node's Raft group.
+    pub fn home_range(&self) -> SlotRange {
         self.slots.lock().0
     }
 

@@ -6,7 +6,7 @@
 //! FOLDER/slots-0-8191/quorate-DATE.rdb
 //! FOLDER/slots-8192-16383/quorate-DATE.rdb
 //! ```
-//! Splitting a group changes the folder names, so both resulting groups make a backup immediately. Backups from before
+//! A split or a move changes the folder names, so both groups make a backup immediately. Backups from before
 //! the split are retained until both groups have enough newer ones.
 
 use std::cmp::Reverse;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 
 use super::file::PARTIAL_SUFFIX;
 use super::{Location, backup_file_name, is_backup_name};
@@ -29,64 +29,35 @@ pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
 
 const FOLDER_PREFIX: &str = "slots-";
 
-/// Parses a [`SlotRange`] in its `Display` form: `0-8191`, or `7` for a single slot.
+/// Parses slots in their `Display` form: `0-8191`, `7` for a single slot, or several of those between commas.
 ///
 /// # Errors
-/// The text is not a valid slot range.
-pub fn parse_slots(text: &[u8]) -> Result<SlotRange, String> {
-    let parse = || {
-        let text = str::from_utf8(text).ok()?;
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (start, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
-        (start <= last && last < SlotRange::ALL.end).then(|| SlotRange {
-            start,
-            end: last + 1,
-        })
-    };
-    parse().ok_or_else(|| format!("invalid slot range '{}'", text.escape_ascii()))
+/// The text is empty or invalid.
+pub fn parse_slots(text: &[u8]) -> Result<SlotSet, String> {
+    let slots = str::from_utf8(text)
+        .ok()
+        .and_then(|text| text.parse::<SlotSet>().ok());
+    let slots = slots.filter(|slots| !slots.is_empty());
+    slots.ok_or_else(|| format!("invalid slot range '{}'", text.escape_ascii()))
 }
 
-/// The slots that are in none of the ranges.
+/// The slots that are in none of the sets.
 ///
 /// # Errors
-/// If two of the ranges overlap, returns the slots that they share.
-pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> {
-    let mut ranges = ranges.to_vec();
-    ranges.sort_by_key(|range| range.start);
-    let mut pairs = ranges.windows(2);
-    match pairs.find_map(|pair| common_slots(pair[0], pair[1])) {
-        Some(twice) => Err(twice),
-        None => Ok(subtract_slots(SlotRange::ALL, &ranges)),
-    }
-}
-
-/// The parts of `slots` that are in none of the ranges, in slot order. The ranges may overlap.
-pub fn subtract_slots(slots: SlotRange, ranges: &[SlotRange]) -> Vec<SlotRange> {
-    let mut ranges = ranges.to_vec();
-    ranges.sort_by_key(|range| range.start);
-    let (mut left, mut start) = (Vec::new(), slots.start);
-    for range in ranges {
-        let end = range.start.min(slots.end);
-        left.push(SlotRange { start, end });
-        start = start.max(range.end);
-    }
-    left.push(SlotRange { start, ..slots });
-    left.retain(|range| range.count() > 0);
-    left
-}
-
-/// The slots that are in both ranges, if any.
-pub fn common_slots(a: SlotRange, b: SlotRange) -> Option<SlotRange> {
-    a.overlaps(b).then(|| SlotRange {
-        start: a.start.max(b.start),
-        end: a.end.min(b.end),
+/// If two of the sets overlap, returns the slots that they share.
+pub fn missing_slots<'s>(sets: impl IntoIterator<Item = &'s SlotSet>) -> Result<SlotSet, SlotSet> {
+    sets.into_iter().try_fold(SlotSet::all(), |missing, slots| {
+        match slots.is_subset(&missing) {
+            true => Ok(missing.difference(slots)),
+            false => Err(slots.difference(&missing)),
+        }
     })
 }
 
 /// A file in the backup folder of the group that owns, or used to own, `slots`.
 struct BackupFile {
     name: String,
-    slots: SlotRange,
+    slots: SlotSet,
 }
 
 impl BackupFile {
@@ -100,31 +71,34 @@ impl BackupFile {
     fn is_superseded(&self, backups: &[BackupFile], count: usize) -> bool {
         let later = backups.iter();
         let later = later.filter(|backup| backup.sort_key() > self.sort_key());
-        let later: Vec<SlotRange> = later.map(|backup| backup.slots).collect();
-        // The number of backups that cover a slot drops only at the end of a backup's range, so check only those slots.
-        let ends = later.iter().map(|slots| slots.end);
-        ends.chain([self.slots.start])
-            .filter(|slot| self.slots.contains(*slot))
-            .all(|slot| later.iter().filter(|backup| backup.contains(slot)).count() >= count)
+        let later = Vec::from_iter(later.map(|backup| &backup.slots));
+        self.slots.iter().all(|slot| {
+            later
+                .iter()
+                .filter(|slots| slots.contains(slot))
+                .take(count)
+                .count()
+                == count
+        })
     }
 }
 
 /// The backups that a restore takes from a location.
 pub struct RestorePlan {
     /// The backup files, each with the slots to restore from it, in slot order.
-    pub files: Vec<(PathBuf, SlotRange)>,
+    pub files: Vec<(PathBuf, SlotSet)>,
     /// Backups skipped because they are dated in the future.
     pub future_dated: Vec<PathBuf>,
 }
 
 impl Location {
     /// The backup location of the group with these slots.
-    pub fn for_group(&self, slots: SlotRange) -> Location {
+    pub fn for_group(&self, slots: &SlotSet) -> Location {
         let name = format!("{FOLDER_PREFIX}{slots}");
         match self {
-            Location::Folder(folder) if slots == SlotRange::ALL => Location::Folder(folder.clone()),
+            Location::Folder(folder) if slots.is_all() => Location::Folder(folder.clone()),
             Location::Folder(folder) => Location::Folder(folder.join(name)),
-            Location::Bucket(bucket, folder) if slots == SlotRange::ALL => {
+            Location::Bucket(bucket, folder) if slots.is_all() => {
                 Location::Bucket(bucket.clone(), folder.clone())
             }
             Location::Bucket(bucket, folder) => {
@@ -133,19 +107,50 @@ impl Location {
         }
     }
 
+    /// Waits for the next second if another folder has a backup of some of `slots` from this one. Names then tell which
+    /// backup is from after a move.
+    pub fn await_later_second(&self, slots: &SlotSet) {
+        let now_ms = clock::now_ms();
+        let name = backup_file_name(now_ms / 1000);
+        // Ignore listing errors: a bucket policy may allow writing but not listing.
+        let files = self.list_files_for_slots(slots).unwrap_or_default();
+        if files
+            .iter()
+            .any(|file| file.name == name && file.slots != *slots)
+        {
+            std::thread::sleep(std::time::Duration::from_millis(1000 - now_ms % 1000));
+        }
+    }
+
+    /// Whether some of `slots` have a backup in another folder that is from after `started_s` and not from the future.
+    /// They have then moved away and back since.
+    pub fn has_newer_backup_elsewhere(&self, slots: &SlotSet, started_s: u64) -> bool {
+        let [since, now] = [started_s, clock::now_ms() / 1000].map(backup_file_name);
+        let files = self.list_files_for_slots(slots).unwrap_or_default();
+        let is_newer = |name: &String| name.len() == since.len() && *name > since && *name <= now;
+        files
+            .iter()
+            .any(|file| file.slots != *slots && is_newer(&file.name))
+    }
+
     /// Lists the files of all current and former groups whose slots overlap `wanted`.
-    fn list_files_for_slots(&self, wanted: SlotRange) -> Result<Vec<BackupFile>, String> {
+    fn list_files_for_slots(&self, wanted: &SlotSet) -> Result<Vec<BackupFile>, String> {
         let top: Vec<String> = self.list()?.into_keys().collect();
         let parse = |name: &String| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok();
         let mut files = Vec::new();
         for slots in top.iter().filter_map(parse) {
-            if slots.overlaps(wanted) && slots != SlotRange::ALL {
-                let names = self.for_group(slots).list()?.into_keys();
-                files.extend(names.map(|name| BackupFile { name, slots }));
+            if slots.overlaps(wanted) && !slots.is_all() {
+                let names = self.for_group(&slots).list()?.into_keys();
+                files.extend(names.map(|name| BackupFile {
+                    name,
+                    slots: slots.clone(),
+                }));
             }
         }
-        let slots = SlotRange::ALL;
-        files.extend(top.into_iter().map(|name| BackupFile { name, slots }));
+        files.extend(top.into_iter().map(|name| BackupFile {
+            name,
+            slots: SlotSet::all(),
+        }));
         Ok(files)
     }
 
@@ -160,27 +165,34 @@ impl Location {
     /// The location cannot be listed.
     pub fn plan_restore(
         &self,
-        wanted: Option<SlotRange>,
+        wanted: Option<&SlotSet>,
         now_s: u64,
     ) -> Result<RestorePlan, String> {
-        let mut all = self.list_files_for_slots(wanted.unwrap_or_default())?;
+        let mut missing = wanted.cloned().unwrap_or_default();
+        let mut all = self.list_files_for_slots(&missing)?;
         all.retain(|backup| is_backup_name(&backup.name));
         let latest = backup_file_name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
         all.sort_by(|backup, other| other.sort_key().cmp(&backup.sort_key()));
         all.sort_by_key(|backup| backup.name > latest);
-        let (mut files, mut taken, mut future_dated) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut files, mut future_dated) = (Vec::new(), Vec::new());
         for BackupFile { name, slots } in all {
-            let offered = common_slots(slots, wanted.unwrap_or_default()).unwrap_or(slots);
-            let mut new = subtract_slots(offered, &taken);
-            new.retain(|part| wanted.is_some() || *part == slots);
-            let path = self.for_group(slots).path(&name);
-            files.extend(new.iter().map(|part| (path.clone(), *part)));
-            if new.is_empty() && name > latest {
+            let (new, path) = (
+                slots.intersection(&missing),
+                self.for_group(&slots).path(&name),
+            );
+            if !new.is_empty() && (wanted.is_some() || new == slots) {
+                files.extend(match wanted {
+                    Some(_) => {
+                        Vec::from_iter(new.ranges().map(|range| (path.clone(), range.into())))
+                    }
+                    None => vec![(path, slots)],
+                });
+                missing = missing.difference(&new);
+            } else if name > latest {
                 future_dated.push(path);
             }
-            taken.extend(new);
         }
-        files.sort_by_key(|(_, slots)| slots.start);
+        files.sort_by_key(|(_, slots)| slots.first());
         Ok(RestorePlan {
             files,
             future_dated,
@@ -193,7 +205,7 @@ impl Location {
     ///
     /// # Errors
     /// The location cannot be listed, or a backup cannot be removed.
-    pub fn prune(&self, slots: SlotRange, count: usize, created: &str) -> Result<(), String> {
+    pub fn prune(&self, slots: &SlotSet, count: usize, created: &str) -> Result<(), String> {
         self.for_group(slots).retain_newest(count, created)?;
         let mut former = self.list_files_for_slots(slots)?;
         former.retain(|backup| {
@@ -201,26 +213,26 @@ impl Location {
                 .name
                 .strip_suffix(PARTIAL_SUFFIX)
                 .unwrap_or(&backup.name);
-            backup.slots != slots && is_backup_name(name) && name <= created
+            backup.slots != *slots && is_backup_name(name) && name <= created
         });
-        let span = |backup: SlotRange, other: SlotRange| SlotRange {
-            start: backup.start.min(other.start),
-            end: backup.end.max(other.end),
-        };
-        let Some(affected) = former.iter().map(|backup| backup.slots).reduce(span) else {
+        let Some(affected) = former
+            .iter()
+            .map(|backup| backup.slots.clone())
+            .reduce(|all, slots| all.union(&slots))
+        else {
             return Ok(());
         };
         let (mut backups, latest) = (
-            self.list_files_for_slots(affected)?,
+            self.list_files_for_slots(&affected)?,
             backup_file_name(clock::now_ms() / 1000),
         );
         backups.retain(|backup| is_backup_name(&backup.name) && backup.name <= latest);
         former.retain(|backup| backup.is_superseded(&backups, count));
         for BackupFile { name, slots } in former {
-            let location = self.for_group(slots);
+            let location = self.for_group(&slots);
             location.remove(&name)?;
             if let Location::Folder(folder) = location
-                && slots != SlotRange::ALL
+                && !slots.is_all()
             {
                 // Fails unless the folder is now empty.
                 let _ = std::fs::remove_dir(folder);
@@ -234,16 +246,16 @@ impl Location {
 mod tests {
     use super::*;
 
-    fn slot_range(text: &str) -> SlotRange {
+    fn slot_range(text: &str) -> SlotSet {
         parse_slots(text.as_bytes()).unwrap()
     }
 
     #[test]
     fn missing_slots_reports_gaps_and_overlaps() {
         let missing = |texts: [&str; 2]| missing_slots(&texts.map(slot_range));
-        assert_eq!(missing(["8-16383", "0-7"]), Ok(Vec::new()));
-        let gaps = ["0", "8", "16383"].map(slot_range);
-        assert_eq!(missing(["1-7", "9-16382"]), Ok(gaps.into()));
+        assert_eq!(missing(["8-16383", "0-7"]), Ok(SlotSet::empty()));
+        let gaps = slot_range("0,8,16383");
+        assert_eq!(missing(["1-7", "9-16382"]), Ok(gaps));
         assert_eq!(missing(["0-16383", "5-9"]), Err(slot_range("5-9")));
         for text in ["", "5-4", "0-16384", "0-65535", "1-2-3"] {
             parse_slots(text.as_bytes()).unwrap_err();
@@ -252,7 +264,7 @@ mod tests {
 
     fn create_empty_backup(location: &Location, slots: &str, started_s: u64) -> PathBuf {
         let path = location
-            .for_group(slot_range(slots))
+            .for_group(&slot_range(slots))
             .path(&backup_file_name(started_s));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, "").unwrap();
@@ -298,7 +310,7 @@ mod tests {
         let [whole, _, middle, future] =
             files.map(|(slots, at_s)| create_empty_backup(&location, slots, at_s));
         let newest = location
-            .plan_restore(Some(slot_range("100-399")), 30)
+            .plan_restore(Some(&slot_range("100-399")), 30)
             .unwrap();
         let parts = [
             (&whole, "100-199"),
@@ -329,7 +341,7 @@ mod tests {
         ] {
             create_empty_backup(&location, slots, started_s);
             location
-                .prune(slot_range(slots), 2, &backup_file_name(started_s))
+                .prune(&slot_range(slots), 2, &backup_file_name(started_s))
                 .unwrap();
             assert_eq!(
                 old.each_ref().map(|path| path.exists()),
@@ -340,11 +352,11 @@ mod tests {
         assert!(future.exists() && !old[2].parent().unwrap().exists());
         // Pruning one group does not affect another.
         location
-            .prune(slot_range("0-99"), 1, &backup_file_name(5))
+            .prune(&slot_range("0-99"), 1, &backup_file_name(5))
             .unwrap();
         let count = |slots| {
             location
-                .for_group(slot_range(slots))
+                .for_group(&slot_range(slots))
                 .list_backups()
                 .unwrap()
                 .len()

@@ -44,9 +44,7 @@ use file::{FILE_LOCKED_ERROR, LocalFile, PARTIAL_SUFFIX};
 
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
 pub use file::{BackupWriter, FileAccess};
-pub use groups::{
-    MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, missing_slots, parse_slots, subtract_slots,
-};
+pub use groups::{MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
 pub use metadata::BackupMetadata;
 pub use output::Output;
 

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use crate::base::address::NodeAddress;
-use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
 use crate::net::resp_client::Endpoint;
-use crate::storage::backup_store::parse_slots;
 
 use super::probe::{self, InfoRecord, ProbeError, ProbeResults, ProbedNode};
 use super::report::{Health, Report};
@@ -15,8 +14,10 @@ use super::report::{Health, Report};
 const CONCURRENT_GROUPS_MAX: usize = 32;
 
 pub struct GroupStatus {
-    /// The first and last slot. The first is also the group's id.
-    pub slots: [u64; 2],
+    pub id: u16,
+    pub slots: SlotSet,
+    /// The `cluster_moveN` field of the group's outgoing move.
+    pub outgoing_move: Option<String>,
     pub keys: Option<u64>,
     pub bytes: Option<u64>,
     pub report: Report,
@@ -25,8 +26,7 @@ pub struct GroupStatus {
 /// The slots and catalog (users, functions, scripts and settings) that a group reports for itself. Each group reports
 /// independently, so two groups can claim the same slot, which one node's slot map would never show.
 pub struct GroupClaim {
-    /// `None` while a new group waits for a split to hand it its slots.
-    slots: Option<SlotRange>,
+    slots: SlotSet,
     /// A split of this group has been neither committed nor aborted yet.
     is_split_undecided: bool,
     catalog_digest: String,
@@ -36,7 +36,7 @@ impl GroupClaim {
     pub fn from_node(status: &ProbedNode) -> Option<GroupClaim> {
         let info = &status.info;
         Some(GroupClaim {
-            slots: parse_slots(info.field("cluster_owned_slots")?.as_bytes()).ok(),
+            slots: info.field("cluster_owned_slots")?.parse().ok()?,
             is_split_undecided: info.text("cluster_split_undecided") == "1",
             catalog_digest: info.text("cluster_catalog_digest").into(),
         })
@@ -97,7 +97,7 @@ pub fn cluster_report(
 fn summarize(report: &mut Report, is_forming: bool) {
     (report.health, report.problems, report.notes) = Default::default();
     for group in &report.groups {
-        let prefixed = |text: &String| format!("group {}: {text}", group.slots[0]);
+        let prefixed = |text: &String| format!("group {}: {text}", group.id);
         report
             .problems
             .extend(group.report.problems.iter().map(prefixed));
@@ -111,6 +111,7 @@ fn summarize(report: &mut Report, is_forming: bool) {
     for (health, problems) in [
         (Health::Unavailable, coverage),
         (Health::Degraded, catalog_problems(&report.groups)),
+        (Health::Degraded, move_problems(&report.groups)),
     ] {
         if !problems.is_empty() {
             report.health = report.health.max(health);
@@ -127,45 +128,48 @@ impl GroupStatus {
     }
 
     /// The slots that the group serves: according to its leader, or else to the seed's slot map.
-    fn served_slots(&self) -> Option<SlotRange> {
-        let [first, last] = self.slots;
-        let mapped = || parse_slots(format!("{first}-{last}").as_bytes()).ok();
+    fn served_slots(&self) -> &SlotSet {
         self.claim_if_has_leader()
-            .map_or_else(mapped, |claim| claim.slots)
+            .map_or(&self.slots, |claim| &claim.slots)
     }
 }
 
 /// Describes the slot ranges that have two owners or none, and any undecided split.
 fn coverage_problems(groups: &[GroupStatus]) -> Vec<String> {
-    let mut served: Vec<SlotRange> = groups
+    // The groups are asked at different times, so a move's slots may appear in both, or in neither.
+    let slots_of_move = |line: &String| InfoRecord(line).get("slots").parse::<SlotSet>().ok();
+    let moving = groups
         .iter()
-        .filter_map(GroupStatus::served_slots)
-        .collect();
-    served.sort_by_key(|slots| slots.start);
-    let none = SlotRange { start: 0, end: 0 };
-    let last = SlotRange {
-        start: SlotRange::ALL.end,
-        ..SlotRange::ALL
-    };
-    let (mut problems, mut furthest) = (Vec::new(), none);
-    for slots in served.into_iter().chain([last]) {
-        let (start, end) = (
-            slots.start.min(furthest.end),
-            slots.start.max(furthest.end.min(slots.end)),
-        );
-        let between = SlotRange { start, end };
-        if slots.start < furthest.end {
-            problems.push(format!(
-                "groups {} and {} both serve slots {between}",
-                furthest.start, slots.start
-            ));
-        } else if slots.start > furthest.end {
-            problems.push(format!("no group is known to serve slots {between}"));
-        }
-        if slots.end > furthest.end {
-            furthest = slots;
+        .filter_map(|group| slots_of_move(group.outgoing_move.as_ref()?));
+    let moving = moving.fold(SlotSet::empty(), |all, slots| all.union(&slots));
+    let (mut found, mut unserved) = (Vec::new(), SlotSet::all().difference(&moving));
+    for (index, group) in groups.iter().enumerate() {
+        unserved = unserved.difference(group.served_slots());
+        for other in &groups[..index] {
+            for range in other
+                .served_slots()
+                .intersection(group.served_slots())
+                .difference(&moving)
+                .ranges()
+            {
+                found.push((
+                    range.start,
+                    format!(
+                        "groups {} and {} both serve slots {range}",
+                        other.id, group.id
+                    ),
+                ));
+            }
         }
     }
+    found.extend(unserved.ranges().map(|range| {
+        (
+            range.start,
+            format!("no group is known to serve slots {range}"),
+        )
+    }));
+    found.sort();
+    let mut problems = Vec::from_iter(found.into_iter().map(|(_, problem)| problem));
     let undecided = groups.iter().find(|group| {
         group
             .claim_if_has_leader()
@@ -174,17 +178,35 @@ fn coverage_problems(groups: &[GroupStatus]) -> Vec<String> {
     problems.extend(undecided.map(|group| {
         format!(
             "group {}: a split waits for the new group; RAFT SPLIT ABORT ends it",
-            group.slots[0]
+            group.id
         )
     }));
     problems
+}
+
+fn move_problems(groups: &[GroupStatus]) -> Vec<String> {
+    let moves = groups
+        .iter()
+        .filter_map(|group| group.outgoing_move.as_deref())
+        .map(InfoRecord);
+    let problem = |one: InfoRecord<'_>| {
+        format!(
+            "move {}: the digests differ, so group {} keeps its copy",
+            one.get("id"),
+            one.get("source")
+        )
+    };
+    moves
+        .filter(|one| one.get("phase") == "diverged")
+        .map(problem)
+        .collect()
 }
 
 /// Describes the groups whose shared catalog differs from the first group's.
 fn catalog_problems(groups: &[GroupStatus]) -> Vec<String> {
     let first = groups
         .iter()
-        .find(|group| group.slots[0] == 0)
+        .find(|group| group.id == 0)
         .and_then(GroupStatus::claim_if_has_leader);
     let differs = |group: &&GroupStatus| {
         first
@@ -194,7 +216,7 @@ fn catalog_problems(groups: &[GroupStatus]) -> Vec<String> {
     let problem = |group: &GroupStatus| {
         format!(
             "group {}: its users, functions, scripts or settings differ from group 0's",
-            group.slots[0]
+            group.id
         )
     };
     groups.iter().filter(differs).map(problem).collect()
@@ -202,7 +224,10 @@ fn catalog_problems(groups: &[GroupStatus]) -> Vec<String> {
 
 impl GroupProber<'_> {
     fn group_status(&self, line: InfoRecord<'_>) -> GroupStatus {
-        let (first, last) = line.get("slots").split_once('-').unwrap_or_default();
+        let moves = (0..).map_while(|index| self.seed.info.field(&format!("cluster_move{index}")));
+        let outgoing_move = { moves }
+            .find(|one| InfoRecord(one).get("source") == line.get("id"))
+            .map(String::from);
         let report = match line.get("id") == self.seed.info.text("cluster_group") {
             true => Report::from_probes(self.probes, self.lag_max),
             false => match self.probe(line) {
@@ -211,7 +236,12 @@ impl GroupProber<'_> {
             },
         };
         GroupStatus {
-            slots: [first, last].map(|slot| slot.parse().unwrap_or(0)),
+            id: line.get("id").parse().unwrap_or(0),
+            slots: line
+                .get("slots")
+                .parse()
+                .unwrap_or_else(|_| SlotSet::empty()),
+            outgoing_move,
             keys: line.get("keys").parse().ok(),
             bytes: line.get("bytes").parse().ok(),
             report,
@@ -281,14 +311,16 @@ mod tests {
 
     /// A group with a leader that claims `slots`, whatever the seed's slot map says.
     fn group_with_claim(slots: &str, catalog_digest: &str) -> GroupStatus {
-        let slots = parse_slots(slots.as_bytes()).unwrap();
+        let slots = slots.parse::<SlotSet>().unwrap();
         let claim = GroupClaim {
-            slots: Some(slots),
+            slots: slots.clone(),
             is_split_undecided: false,
             catalog_digest: catalog_digest.into(),
         };
         GroupStatus {
-            slots: [slots.start.into(); 2],
+            id: slots.first().unwrap(),
+            slots,
+            outgoing_move: None,
             keys: None,
             bytes: None,
             report: Report {

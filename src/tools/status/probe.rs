@@ -48,7 +48,7 @@ pub struct ProbeResults {
 
 /// The value of a `raft_memberN` or `cluster_groupN` field of `INFO`: comma-separated `name=value` pairs.
 #[derive(Clone, Copy)]
-pub struct InfoRecord<'a>(&'a str);
+pub struct InfoRecord<'a>(pub &'a str);
 
 impl<'a> InfoRecord<'a> {
     /// The value of the pair with this name. Empty if there is none.

@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 
 use super::groups::GroupStatus;
+use super::probe::InfoRecord;
 use crate::base::build_info;
 
 use super::report::{Backup, Health, Member, Report};
@@ -63,8 +64,18 @@ pub fn to_json(report: &Report) -> Value {
 
 fn group_json(group: &GroupStatus) -> Value {
     let mut object = to_json(&group.report);
-    object["id"] = group.slots[0].into();
-    object["slots"] = json!(group.slots);
+    let ranges = Vec::from_iter(
+        group
+            .slots
+            .ranges()
+            .map(|range| [range.start, range.last()]),
+    );
+    object["id"] = group.id.into();
+    object["slots"] = json!(ranges.concat());
+    if let Some(line) = group.outgoing_move.as_deref().map(InfoRecord) {
+        let number = |name| line.get(name).parse::<u64>().ok();
+        object["move"] = json!({"id": number("id"), "target": number("target"), "slots": line.get("slots").replace(';', ","), "phase": line.get("phase"), "bytes": number("bytes"), "percent": number("percent"), "remaining_ms": number("remaining_ms")});
+    }
     object["keys"] = group.keys.into();
     object["bytes"] = group.bytes.into();
     object
@@ -77,10 +88,21 @@ pub fn to_text(report: &Report) -> String {
         count => out += &format!("groups:  {count}\n\n"),
     }
     for group in &report.groups {
-        let ([first, last], health) = (group.slots, health_label(group.report.health));
+        let slots = if group.slots.is_empty() {
+            "none".into()
+        } else {
+            group.slots.to_string()
+        };
+        let (id, health) = (group.id, health_label(group.report.health));
         let (keys, bytes) = (number_or_dash(group.keys), number_or_dash(group.bytes));
-        out += &format!("group:   {first} ({health})\n");
-        out += &format!("slots:   {first}-{last}, {keys} keys, {bytes} bytes\n");
+        out += &format!("group:   {id} ({health})\n");
+        out += &format!("slots:   {slots}, {keys} keys, {bytes} bytes\n");
+        if let Some(line) = group.outgoing_move.as_deref().map(InfoRecord) {
+            let [id, slots, target, phase, percent] = ["id", "slots", "target", "phase", "percent"]
+                .map(|name| line.get(name).replace(';', ","));
+            out +=
+                &format!("move:    {id}, slots {slots} to group {target}: {phase}, {percent} %\n");
+        }
         out += &format_members(&group.report);
         if group.report.members.is_empty() {
             out += "\n";

@@ -56,15 +56,18 @@ views.cluster = {
     const groups = Array.from({ length: info.cluster_groups }, (_, at) => pairs(info[`cluster_group${at}`]));
     const rows = groups.map((group) => [
       group.id === info.cluster_group ? `${group.id} (this node)` : group.id,
-      group.slots,
+      group.slots.replaceAll(';', ', ') || 'none',
       group.state === 'ok' ? group.leader : h('span', { class: 'bad' }, 'none'),
       group.members,
       count(group.keys),
       bytes(group.bytes),
     ]);
+    const moves = Array.from({ length: info.cluster_moves }, (_, at) => pairs(info[`cluster_move${at}`])).map((move) =>
+      [move.slots.replaceAll(';', ', '), move.source, move.target, move.phase, bytes(move.bytes), `${move.percent} %`]);
     return [
       h('h2', null, 'Groups'),
       table(['Group', 'Slots', 'Leader', '#Members', '#Keys', '#Size'], rows),
+      ...(moves.length ? [h('h2', null, 'Moves'), table(['Slots', 'From', 'To', 'Phase', '#Sent', '#Done'], moves)] : []),
       h('p', { class: 'quiet' }, `Everything else in this console is about group ${info.cluster_group}.`),
     ];
   },

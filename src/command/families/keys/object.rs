@@ -4,7 +4,6 @@
 //! return an error.
 
 use crate::base::config::EvictionOrder;
-use crate::base::key_version::Version;
 use crate::catalog::version::THIRD;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
@@ -109,9 +108,9 @@ pub(super) fn refcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 }
 
 pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let generation = context.catalog.generation();
+    let catalog = context.catalog;
     reply_for_key(context, args, |entry| {
-        let version = Version(entry.version()).client_visible_version(generation);
+        let version = catalog.client_visible_version(entry.key(), entry.version());
         Ok(Reply::Int(version as i64))
     })
 }

@@ -1,0 +1,310 @@
+//! The internal commands that move slots between Raft groups. `catalog/moves.rs` describes the protocol.
+//!
+//! Numbers are decimal. Slots, tables of owners and records are in their text forms.
+
+use std::str::FromStr;
+
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
+use crate::catalog::{Catalog, CatalogChange, Import, MovePhase, version};
+use crate::data::keyspace::ExportStep;
+use crate::data::value::DeserializeError;
+use crate::data::value::chunk::{self, ChunkReader, PopInfo, Record};
+use crate::net::resp::{Args, Error, Reply};
+
+use super::context::Context;
+use super::group_split::{CATALOG_WRITE_ROUTE, parse_scan_range};
+use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
+
+/// `__move step argument..`: applies a step that changes only the catalog. Returns the group's outgoing move and its
+/// import, each null if there is none, and its table of owners.
+pub const MOVE_STEP_ID: u16 = 680;
+/// `__owners table`: merges a table of owners into the group's. A shard that is dropping keys finishes first, because
+/// the group may regain their slots.
+pub const ADOPT_OWNERS_ID: u16 = 681;
+/// `__export attempt step`: one step of the export on each shard: `start`, `scan`, `pass` or `continue`. Returns for
+/// each shard a chunk and the four numbers of its progress.
+pub const EXPORT_ID: u16 = 682;
+/// `__take attempt number is-last chunk..`: stores a piece, if it is the next one. Returns the import.
+pub const TAKE_ID: u16 = 683;
+/// `__movedigest attempt slice`: returns for each shard the digest of the moved keys in the slice, and the number of keys
+/// visited. A flush since the pause gives -1 for the latter.
+pub const MOVE_DIGEST_ID: u16 = 684;
+/// `__moves`: a read that returns the same as `__move`.
+pub const MOVE_STATE_ID: u16 = 685;
+
+const ATTEMPT_ENDED: Error = Error::from_static("ERR the attempt has ended");
+
+const fn spec(id: u16, name: &'static str, arity: i32, route: Route, handler: Handler) -> Spec {
+    Spec {
+        version: version::THIRD,
+        handler: Some(handler),
+        ..super::group_split::spec(id, name, arity, route)
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    spec(
+        MOVE_STEP_ID,
+        "__move",
+        -2,
+        CATALOG_WRITE_ROUTE,
+        |context, args| {
+            let change = change_for_step(context.latest_catalog(), args, context.version)?;
+            apply_step(context, change)
+        },
+    ),
+    spec(
+        ADOPT_OWNERS_ID,
+        "__owners",
+        2,
+        CATALOG_WRITE_ROUTE,
+        |context, args| {
+            let change = context
+                .latest_catalog()
+                .change_to_adopt_owners(&parse(args, 1)?);
+            apply_step(context, change)
+        },
+    ),
+    spec(
+        EXPORT_ID,
+        "__export",
+        3,
+        Route::ReadAll(Combine::Concat),
+        export,
+    ),
+    Spec {
+        keys: Keys::Custom(|_, _| KeyScope::All),
+        flags: Flags::WRITE.or(Flags::NOSCRIPT),
+        ..spec(TAKE_ID, "__take", -4, Route::Write, take)
+    },
+    spec(
+        MOVE_DIGEST_ID,
+        "__movedigest",
+        3,
+        Route::ReadAll(Combine::Concat),
+        digest,
+    ),
+    spec(MOVE_STATE_ID, "__moves", 1, Route::Read, |context, _| {
+        Ok(state_reply(context.latest_catalog()))
+    }),
+];
+
+fn parse<T: FromStr>(args: Args<'_>, index: usize) -> Result<T, Error> {
+    let text = args
+        .try_get(index)
+        .and_then(|bytes| str::from_utf8(bytes).ok());
+    text.and_then(|text| text.parse().ok()).ok_or(Error::SYNTAX)
+}
+
+fn change_for_step(
+    catalog: &Catalog,
+    args: Args<'_>,
+    version: u64,
+) -> Result<Option<CatalogChange>, Error> {
+    Ok(match args.get(1) {
+        b"begin" => catalog.change_to_begin_move(parse(args, 2)?, parse(args, 3)?, parse(args, 4)?),
+        b"restart" => catalog.change_to_restart_move(
+            parse(args, 2)?,
+            parse(args, 3)?,
+            &parse::<String>(args, 4)?,
+        ),
+        b"pause" => catalog.change_to_pause_move(parse(args, 2)?, version),
+        b"resume" => catalog.change_to_resume_move(parse(args, 2)?),
+        b"decide" => {
+            catalog.change_to_decide_move(&parse(args, 2)?, parse(args, 3)?, parse(args, 4)?)
+        }
+        b"abort" => catalog.change_to_abort_move(parse(args, 2)?, &parse::<String>(args, 3)?),
+        b"finish" => catalog.change_to_finish_move(parse(args, 2)?),
+        b"reclaim" => catalog.change_to_reclaim_slots(parse(args, 2)?),
+        b"verified" => catalog.change_to_record_verification(parse(args, 2)?, parse(args, 3)?),
+        b"discard" => catalog.change_to_discard_diverged_copy(parse(args, 2)?),
+        b"import" => catalog.change_to_begin_import(
+            parse(args, 2)?,
+            parse(args, 3)?,
+            parse(args, 4)?,
+            version,
+        ),
+        b"cancel" => catalog.change_to_cancel_import(parse(args, 2)?),
+        b"own" => catalog.change_to_own_import(parse(args, 2)?, parse(args, 3)?, parse(args, 4)?),
+        b"close" => catalog.change_to_close_group(),
+        b"retire" => catalog.change_to_adopt_owners(
+            &crate::base::slot_owners::SlotOwners::with_retired_group(parse(args, 2)?),
+        ),
+        b"unify" => catalog.change_to_unify(),
+        b"plan-split" => catalog.change_to_plan_split(parse(args, 2)?, parse(args, 3)?),
+        _ => return Err(Error::SYNTAX),
+    })
+}
+
+fn apply_step(context: &mut Context<'_>, change: Option<CatalogChange>) -> Outcome<'static> {
+    if let Some(change) = change {
+        context.change_catalog(change)?;
+    }
+    let outgoing = context.latest_catalog().outgoing_move();
+    let attempt = outgoing
+        .filter(|one| one.phase.is_undecided())
+        .map(|one| one.attempt);
+    context.keyspace.stop_export_unless(attempt);
+    Ok(state_reply(context.latest_catalog()))
+}
+
+fn state_reply(catalog: &Catalog) -> Reply<'static> {
+    let text = |text: Option<String>| text.map_or(Reply::Null, Reply::bulk_owned);
+    Reply::Array(vec![
+        text(catalog.outgoing_move().map(ToString::to_string)),
+        text(catalog.import().map(ToString::to_string)),
+        Reply::bulk_owned(catalog.slot_owners().to_string()),
+    ])
+}
+
+fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let attempt: u64 = parse(args, 1)?;
+    let outgoing = context.catalog.outgoing_move();
+    let outgoing = outgoing
+        .filter(|one| one.attempt == attempt && one.phase.is_undecided())
+        .ok_or(ATTEMPT_ENDED)?;
+    let step = match args.get(2) {
+        b"start" => {
+            context.keyspace.start_export(attempt, &outgoing.slots);
+            ExportStep::Scan
+        }
+        b"scan" => ExportStep::Scan,
+        b"pass" => ExportStep::StartPass,
+        b"continue" => ExportStep::ContinuePass,
+        _ => return Err(Error::SYNTAX),
+    };
+    let mut out = Vec::new();
+    chunk::start_chunk(&mut out);
+    let interrupted = Error::from_static(
+        "ERR the source was flushed, or too many keys changed while the target lagged",
+    );
+    let progress = context
+        .keyspace
+        .export_step(attempt, step, &mut out)
+        .ok_or(interrupted)?;
+    if outgoing.phase == MovePhase::Paused && progress.pass_keys == 0 {
+        let pops = &context.keyspace.unconfirmed_pops;
+        for pop in pops
+            .iter()
+            .filter(|pop| outgoing.slots.contains(slot_of(pop.key)))
+        {
+            chunk::put_unconfirmed_pop(&mut out, pop);
+        }
+        pops.write_cancellations(&mut out);
+    }
+    let numbers = [
+        progress.unscanned_keys,
+        progress.key_count,
+        progress.pass_keys,
+        progress.changed_bytes,
+    ];
+    let numbers = numbers.map(|number| Reply::Int(number as i64));
+    Ok(Reply::Array(
+        [Reply::bulk_owned(out)]
+            .into_iter()
+            .chain(numbers)
+            .collect(),
+    ))
+}
+
+fn take<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let mut import = context
+        .latest_catalog()
+        .import_of(parse(args, 1)?)
+        .ok_or(ATTEMPT_ENDED)?
+        .clone();
+    if parse::<u64>(args, 2)? == import.piece_count + 1 {
+        if context.keyspace.last_flush_version() > import.started_version {
+            return Err(Error::from_static("ERR the target was flushed"));
+        }
+        (import.piece_count, import.is_ready) = (import.piece_count + 1, parse(args, 3)?);
+        let stored = store_piece(context, &mut import, args);
+        stored.map_err(|error| {
+            Error::new(format!("ERR the target cannot read a key: {}", error.0))
+        })?;
+        context.change_catalog(CatalogChange::update_import(&import))?;
+    }
+    Ok(Reply::bulk_owned(import.to_string()))
+}
+
+fn store_piece(
+    context: &mut Context<'_>,
+    import: &mut Import,
+    args: Args<'_>,
+) -> Result<(), DeserializeError> {
+    let (mut scratch, mut pops, at) = (Vec::new(), Vec::new(), (context.version, context.now_ms));
+    for chunk in args.iter_from(4) {
+        let mut reader = ChunkReader::new(chunk)?;
+        while let Some((record, _)) = reader.next_record()? {
+            let change = match record {
+                Record::Entry(entry) => context.on_shard_of(entry.key, |one| {
+                    one.keyspace.import_entry(&entry, at, &mut scratch)
+                })?,
+                Record::RemovedKey { db, key } => context.on_shard_of(key, |one| {
+                    one.keyspace.import_removal(db, key, &mut scratch)
+                })?,
+                _ => {
+                    pops.push(record);
+                    0
+                }
+            };
+            import.digest = import.digest.wrapping_add(change);
+        }
+    }
+    if import.is_ready {
+        replace_pops(context, &import.slots, pops);
+    }
+    Ok(())
+}
+
+/// Replaces the unconfirmed pops of `slots`, and adds the source's cancellations.
+fn replace_pops(context: &mut Context<'_>, slots: &SlotSet, mut records: Vec<Record<'_>>) {
+    for shard in 0..context.shard_count {
+        context.on_shard(shard, |one| {
+            let pops = &mut one.keyspace.unconfirmed_pops;
+            pops.remove(|pop| slots.contains(slot_of(pop.key)));
+            for record in &records {
+                if let Record::CancelledPop(pop) = record {
+                    pops.cancel(*pop);
+                }
+            }
+        });
+    }
+    records.sort_by_key(|record| match record {
+        Record::UnconfirmedPop(pop) => (pop.info.version, pop.info.id),
+        _ => (u64::MAX, 0),
+    });
+    // Versions order the pops of a key. These get the lowest, since they precede all that will run here.
+    for (version, record) in (0..).zip(records) {
+        if let Record::UnconfirmedPop(pop) = record {
+            let info = PopInfo {
+                version,
+                ..pop.info
+            };
+            context.on_shard_of(pop.key, |one| {
+                one.keyspace
+                    .unconfirmed_pops
+                    .push(info, pop.key, |out| out.extend_from_slice(pop.elements));
+            });
+        }
+    }
+}
+
+fn digest<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let attempt: u64 = parse(args, 1)?;
+    let outgoing = context
+        .catalog
+        .outgoing_move()
+        .filter(|one| one.attempt == attempt)
+        .ok_or(ATTEMPT_ENDED)?;
+    let (sum, visited) = context
+        .keyspace
+        .move_digest(parse_scan_range(args)?, &outgoing.slots);
+    let is_flushed = context.keyspace.last_flush_version() > outgoing.paused_version;
+    let visited = if is_flushed { -1 } else { visited as i64 };
+    Ok(Reply::Array(vec![
+        Reply::Int(sum as i64),
+        Reply::Int(visited),
+    ]))
+}

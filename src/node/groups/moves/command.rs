@@ -1,0 +1,319 @@
+//! `RAFT MOVE`, `RAFT RETIRE` and `RAFT SLOTSIZES`. They run on the client's node, which asks the leaders concerned.
+
+use std::rc::Rc;
+
+use futures::future::join_all;
+
+use crate::base::clock;
+use crate::base::limits::{GROUP_RANGES_MAX, SPLIT_WAIT_MS};
+use crate::base::slot::SlotRange;
+use crate::base::slot_set::SlotSet;
+use crate::catalog::MovePhase;
+use crate::net::resp::owned::Reply as OwnedReply;
+use crate::net::resp::{Error, Reply};
+use crate::node::cluster::move_report::MoveReport;
+use crate::node::groups::Groups;
+use crate::node::groups::split::{invalid_request_error, retryable_error};
+
+use super::MoveResult;
+use super::calls::{Request, parse_reply};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MoveCommand {
+    Start { slots: SlotRange, target: u16 },
+    Status(Option<u64>),
+    Abort(Option<u64>),
+    Discard(u64),
+    Retire(u16),
+    SlotSizes,
+}
+
+impl MoveCommand {
+    /// Parses the arguments of `RAFT`.
+    ///
+    /// # Errors
+    /// The error reply.
+    pub fn parse(text: &str) -> Result<MoveCommand, Error> {
+        let slot = |word: &str| {
+            let slot = word
+                .parse()
+                .ok()
+                .filter(|slot| SlotRange::ALL.contains(*slot));
+            slot.ok_or(Error::from_static("ERR Invalid or out of range slot"))
+        };
+        let id = |word: &str| word.parse::<u64>().map_err(|_| Error::NOT_INTEGER);
+        let group = |word: &str| word.parse::<u16>().map_err(|_| Error::NOT_INTEGER);
+        let text = text.to_ascii_lowercase();
+        Ok(match Vec::from_iter(text.split(' '))[..] {
+            ["move", "status"] => MoveCommand::Status(None),
+            ["move", "status", word] => MoveCommand::Status(Some(id(word)?)),
+            ["move", "abort"] => MoveCommand::Abort(None),
+            ["move", "abort", word] => MoveCommand::Abort(Some(id(word)?)),
+            ["move", "discard", word] => MoveCommand::Discard(id(word)?),
+            ["move", first, last, "to", target] => {
+                let slots = SlotRange {
+                    start: slot(first)?,
+                    end: slot(last)? + 1,
+                };
+                if slots.count() == 0 {
+                    return Err(Error::from_static(
+                        "ERR the first slot is greater than the last",
+                    ));
+                }
+                MoveCommand::Start {
+                    slots,
+                    target: group(target)?,
+                }
+            }
+            ["retire", word] => MoveCommand::Retire(group(word)?),
+            ["slotsizes"] => MoveCommand::SlotSizes,
+            _ => return Err(Error::SYNTAX),
+        })
+    }
+}
+
+impl Groups {
+    /// # Errors
+    /// The error reply.
+    pub async fn run_move_command(
+        self: Rc<Self>,
+        command: MoveCommand,
+    ) -> Result<Reply<'static>, Error> {
+        let result = match command {
+            MoveCommand::Start { slots, target } => self
+                .start_move(slots, target)
+                .await
+                .map(|id| Reply::Int(id as i64)),
+            MoveCommand::Status(id) => self
+                .find_moves(id)
+                .await
+                .map(|moves| Reply::Array(moves.iter().map(MoveReport::to_reply).collect())),
+            MoveCommand::Abort(id) => self.abort_moves(id).await.map(|()| Reply::Ok),
+            MoveCommand::Discard(id) => self.discard_diverged_copy(id).await.map(|()| Reply::Ok),
+            MoveCommand::Retire(group) => self.retire_group(group).await.map(|()| Reply::Ok),
+            MoveCommand::SlotSizes => self.fetch_slot_sizes().await,
+        };
+        result.map_err(|error| Error::new(error.to_string()))
+    }
+
+    async fn fetch_slot_sizes(self: &Rc<Self>) -> MoveResult<Reply<'static>> {
+        let sizes = self
+            .call_group(self.group().id(), &Request::to_leader("sizes", &[]))
+            .await?;
+        let numbers = sizes
+            .items()
+            .iter()
+            .map(|item| parse_reply(item).map(Reply::Int));
+        numbers.collect::<MoveResult<_>>().map(Reply::Array)
+    }
+
+    /// Asks every group for its moves, which also updates the map. A group that does not respond contributes the move in
+    /// its last report.
+    async fn collect_move_reports(self: &Rc<Self>) -> Vec<MoveReport> {
+        let mut ids = Vec::from_iter(self.cluster.group_map.borrow().ids());
+        if ids.is_empty() {
+            ids.push(self.group().id());
+        }
+        let ask = async |id: u16| match self
+            .call_leader(id, &Request::to_leader("reports", &[]))
+            .await
+        {
+            Ok(OwnedReply::Array(items)) => items
+                .iter()
+                .filter_map(|item| parse_reply(item).ok())
+                .collect(),
+            _ => Vec::from_iter(
+                self.cluster
+                    .group_map
+                    .borrow()
+                    .report(id)
+                    .and_then(|group| group.outgoing),
+            ),
+        };
+        let mut reports: Vec<MoveReport> = join_all(ids.into_iter().map(ask)).await.concat();
+        reports.sort_by_key(|report| (std::cmp::Reverse(report.record.id), report.source));
+        reports
+    }
+
+    async fn find_moves(self: &Rc<Self>, id: Option<u64>) -> MoveResult<Vec<MoveReport>> {
+        let mut reports = self.collect_move_reports().await;
+        reports.retain(|report| id.is_none_or(|id| report.record.id == id));
+        match id {
+            Some(id) if reports.is_empty() => {
+                invalid_request_error(format!("no reachable group knows of move {id}"))
+            }
+            _ => Ok(reports),
+        }
+    }
+
+    fn check_group_exists(&self, group: u16) -> MoveResult<()> {
+        let map = self.cluster.group_map.borrow();
+        match map.epoch(group).is_some() || group == self.group().id() {
+            true => Ok(()),
+            false => invalid_request_error(format!("the cluster has no group {group}")),
+        }
+    }
+
+    /// Each group that owns some of `slots`, other than `target`, with those slots.
+    fn sources_of(&self, slots: &SlotSet, target: u16) -> MoveResult<Vec<(u16, SlotSet)>> {
+        let map = self.cluster.group_map.borrow();
+        if !map.is_empty() && map.has_unmapped_slots() {
+            return retryable_error("this node does not know all groups yet");
+        }
+        let mut sources = Vec::new();
+        for id in map.ids() {
+            let owned = map.routed_slots(id);
+            let after = if id == target {
+                owned.union(slots)
+            } else {
+                owned.difference(slots)
+            };
+            if after.ranges().count() > GROUP_RANGES_MAX.max(owned.ranges().count()) {
+                return invalid_request_error(format!(
+                    "group {id} would have more than {GROUP_RANGES_MAX} ranges of slots: move adjacent slots together"
+                ));
+            }
+            if id != target && owned.overlaps(slots) {
+                sources.push((id, owned.intersection(slots)));
+            }
+        }
+        Ok(sources)
+    }
+
+    /// Returns the id. A range with several owners gives one move from each, all with that id.
+    async fn start_move(self: &Rc<Self>, range: SlotRange, target: u16) -> MoveResult<u64> {
+        let known = self.collect_move_reports().await;
+        self.check_group_exists(target)?;
+        let sources = self.sources_of(&range.into(), target)?;
+        if sources.is_empty() {
+            return invalid_request_error(format!("group {target} already owns slots {range}"));
+        }
+        let free: u64 = parse_reply(
+            &self
+                .call_group(target, &Request::to_leader("room", &[]))
+                .await?,
+        )?;
+        let mut needed = 0;
+        for (source, slots) in &sources {
+            let weigh = Request::to_leader(
+                "weigh",
+                &[
+                    slots,
+                    &free.saturating_sub(needed * u64::from(free < u64::MAX)),
+                ],
+            );
+            needed += parse_reply::<u64>(&self.call_group(*source, &weigh).await?)?;
+        }
+        if needed > free {
+            return invalid_request_error(format!(
+                "group {target} has no memory for slots {range}: they take {needed} bytes, and {free} are free below its maxmemory"
+            ));
+        }
+        let id = clock::now_ms().max(known.first().map_or(0, |newest| newest.record.id + 1));
+        for (index, (source, slots)) in sources.iter().enumerate() {
+            if let Err(error) = self
+                .call_group(
+                    *source,
+                    &Request::to_leader("begin", &[&id, &target, slots]),
+                )
+                .await
+            {
+                let abort = Request::step("abort", &[&id, &"a group refused its part"]);
+                for (source, _) in &sources[..=index] {
+                    // The first error is reported; `RAFT MOVE STATUS` shows a part that could not be aborted.
+                    let _ = self.call_leader(*source, &abort).await;
+                }
+                return Err(error);
+            }
+        }
+        Ok(id)
+    }
+
+    async fn abort_moves(self: &Rc<Self>, id: Option<u64>) -> MoveResult<()> {
+        let mut moves = self.find_moves(id).await?;
+        moves.retain(|one| {
+            id.is_some() || !matches!(one.record.phase, MovePhase::Done | MovePhase::Aborted)
+        });
+        if moves.is_empty() {
+            return invalid_request_error("no move is in progress");
+        }
+        for MoveReport { source, record, .. } in
+            moves.iter().filter(|one| one.record.phase.is_undecided())
+        {
+            self.call_group(
+                *source,
+                &Request::step("abort", &[&record.id, &"on request"]),
+            )
+            .await?;
+        }
+        let after = self.collect_move_reports().await;
+        for MoveReport { source, record, .. } in &moves {
+            match after
+                .iter()
+                .find(|one| (one.source, one.record.id) == (*source, record.id))
+                .map(|one| one.record.phase)
+            {
+                Some(MovePhase::Aborted) => {}
+                Some(MovePhase::Copying | MovePhase::Paused) | None => {
+                    return retryable_error(format!("group {source} does not respond"));
+                }
+                Some(_) => {
+                    return invalid_request_error(format!(
+                        "move {} cannot be aborted: slots {} go to group {}",
+                        record.id, record.slots, record.target
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn discard_diverged_copy(self: &Rc<Self>, id: u64) -> MoveResult<()> {
+        let mut moves = self.find_moves(Some(id)).await?;
+        moves.retain(|one| one.record.phase == MovePhase::Diverged);
+        if moves.is_empty() {
+            return invalid_request_error(format!("the digests of move {id} do not differ"));
+        }
+        for report in moves {
+            self.call_group(report.source, &Request::step("discard", &[&id]))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// First the group refuses further imports, then group 0 records that it is gone. Both steps may be repeated.
+    async fn retire_group(self: &Rc<Self>, group: u16) -> MoveResult<()> {
+        if group == 0 {
+            return invalid_request_error(
+                "group 0 keeps the users, functions and settings, and cannot be retired",
+            );
+        }
+        self.collect_move_reports().await;
+        if !self.cluster.group_map.borrow().owners().is_retired(group) {
+            self.check_group_exists(group)?;
+            let slots = self.cluster.group_map.borrow().routed_slots(group);
+            if !slots.is_empty() {
+                return invalid_request_error(format!(
+                    "group {group} owns slots {slots}: move them, or use quorate rebalance --drain {group}"
+                ));
+            }
+            self.call_group(group, &Request::to_leader("close", &[]))
+                .await?;
+        }
+        self.call_group(0, &Request::step("retire", &[&group]))
+            .await?;
+        // The other nodes learn of it by gossip.
+        let is_last = self.group().id() == 0
+            && self
+                .cluster
+                .group_map
+                .borrow()
+                .ids()
+                .all(|id| id == 0 || id == group);
+        self.wait_until(SPLIT_WAIT_MS, || {
+            !is_last || !self.catalog.borrow().is_partitioned()
+        })
+        .await;
+        Ok(())
+    }
+}
