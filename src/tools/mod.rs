@@ -10,6 +10,7 @@
 //! | `compare` | compares the data of two servers | `compare.rs` |
 //! | `cutover` | switches from a Redis master to the cluster that replicates it | `cutover/` |
 //! | `status` | shows a cluster's members and health | `status/` |
+//! | `rebalance` | evens out the memory of the Raft groups, or drains one | `rebalance/` |
 //! | `check-config` | checks a configuration without starting a node | `check_config/` |
 //! | `help`, `completions`, `man` | document the command line | `manual.rs` |
 //!
@@ -57,6 +58,7 @@ mod output;
 mod pipeline;
 mod prescan;
 mod progress;
+mod rebalance;
 mod records;
 mod replay;
 mod restore;
@@ -107,6 +109,7 @@ const TOOLS: &[Tool] = &[
     export::TOOL,
     compare::TOOL,
     cutover::TOOL,
+    rebalance::TOOL,
     backup::TOOL,
     verify::TOOL,
     restore::TOOL,
