@@ -26,6 +26,7 @@ use quorate::storage::log::meta::MetaDisk;
 use crate::client::SimConnections;
 use crate::disk::{Disk, DiskLog};
 use crate::durability::{self, EntryTracker};
+use crate::moving::MoveCounts;
 use crate::reply::Reply;
 
 /// The cluster configuration of a simulation run.
@@ -37,6 +38,8 @@ pub struct ClusterSetup {
     pub groups: u64,
     /// One element per planned split: the cohort whose Raft group is the parent.
     pub split_parent_cohorts: &'static [usize],
+    /// An operator moves slots between the groups, once all splits are complete.
+    pub has_slot_moves: bool,
     pub cores: usize,
     pub has_dedicated_raft_core: bool,
     /// The nodes' `durability` setting: `low`, `medium`, `high` or `all`.
@@ -135,6 +138,7 @@ pub struct Cluster {
     /// A voter was demoted or wiped, so the set of voters may have changed during the simulation.
     pub has_changed_voters: Cell<bool>,
     pub entry_tracker: Rc<EntryTracker>,
+    pub move_counts: Cell<MoveCounts>,
     /// The first invariant violation, which fails the run.
     pub violation: RefCell<Option<String>>,
 }
@@ -178,6 +182,7 @@ impl Cluster {
             pending_membership_changes: Cell::new(0),
             has_changed_voters: Cell::new(false),
             entry_tracker,
+            move_counts: Cell::default(),
             violation: RefCell::new(None),
         })
     }

@@ -12,6 +12,7 @@ use quorate::rt;
 
 use crate::cluster::{ClientSession, Cluster, Machine};
 use crate::history::EventKind;
+use crate::moving;
 use crate::nemesis;
 use crate::outages;
 use crate::pipelines;
@@ -56,7 +57,9 @@ pub async fn heal_and_converge(
                 return Err(format!("a witness has keys: {witness:?}"));
             }
         }
-        if cluster.setup.has_multiple_groups() {
+        if cluster.setup.has_slot_moves {
+            complete = moving::check_moves_complete(cluster);
+        } else if cluster.setup.has_multiple_groups() {
             complete = splitting::check_splits_complete(cluster);
         }
         let is_caught_up = |digests: &Vec<Option<(u64, Digest)>>| {

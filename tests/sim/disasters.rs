@@ -110,8 +110,8 @@ fn stable_slots_of_cohort(cluster: &Cluster, cohort: usize) -> Result<SlotRange,
         all.extend(running.owned_slots_if_stable());
     }
     all.dedup();
-    match all[..] {
-        [Some(slots)] => Ok(slots),
+    match &all[..] {
+        [Some(slots)] if slots.ranges().count() == 1 => Ok(slots.ranges().next().unwrap()),
         _ => Err(format!("cohort {cohort} has the slots {all:?}")),
     }
 }
@@ -181,6 +181,7 @@ impl Disaster {
             completed_scenarios: 1,
             completed_splits: 2,
             aborted_splits: 0,
+            moves: cluster.move_counts.get(),
         })
     }
 

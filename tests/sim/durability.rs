@@ -254,11 +254,26 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
                     "ownership: node {node} has a second history: {reason}"
                 ));
             }
-        } else if let Guarantee::ServesSlot { group, slot, index } = promise {
-            if let Err(reason) = entry_tracker
-                .splits
-                .check_may_serve_slot(node, group, slot, index)
-            {
+        } else if let Guarantee::ServesSlot {
+            group,
+            slot,
+            slot_epoch,
+            index,
+            is_write,
+        } = promise
+        {
+            let by_split = || match slot_epoch {
+                0 => entry_tracker
+                    .splits
+                    .check_may_serve_slot(node, group, slot, index),
+                _ => Ok(()),
+            };
+            let by_epoch = entry_tracker.splits.slot_epochs.check(
+                group,
+                (slot, slot_epoch),
+                is_write.then_some(index),
+            );
+            if let Err(reason) = by_epoch.and_then(|()| by_split()) {
                 cluster.report_violation(format!("ownership: node {node} {reason}"));
             }
         } else if cluster.setup.checks_acks_against_disks
@@ -346,14 +361,23 @@ pub fn check_acknowledged_write(
     sent_at: u64,
 ) {
     let (slot, entry_tracker) = (slot_of(key.as_bytes()), &cluster.entry_tracker);
-    let checked = entry_tracker.find_marker(marker, sent_at);
+    // A move logs a copy of the value in its target. Only the command has the key and the value as arguments.
+    let argument = |text: &str| format!("{}\0\0\0{text}", char::from(text.len() as u8));
+    let needle = match cluster.setup.has_slot_moves {
+        true => argument(key) + &argument(marker),
+        false => marker.to_string(),
+    };
+    let checked = entry_tracker.find_marker(&needle, sent_at);
     let checked = checked.ok_or_else(|| "no committed entry".to_string());
     let checked = checked.and_then(|position| {
-        entry_tracker.slot_owners.check_acknowledgement(
-            group_epoch_of(position.term),
-            slot,
-            sent_at,
-        )?;
+        // A group's id says nothing about a slot that has moved. `SlotEpochChecker` checks the owners of those.
+        if !(cluster.setup.has_slot_moves && entry_tracker.splits.slot_epochs.has_moved(slot)) {
+            entry_tracker.slot_owners.check_acknowledgement(
+                group_epoch_of(position.term),
+                slot,
+                sent_at,
+            )?;
+        }
         if entry_tracker.allows_data_loss.get() {
             return Ok(());
         }

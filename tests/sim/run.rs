@@ -17,6 +17,7 @@ use crate::convergence;
 use crate::disasters::Disaster;
 use crate::durability;
 use crate::global_clients::GlobalClients;
+use crate::moving::MoveCounts;
 use crate::nemesis::{self, Fault};
 use crate::record::{History, RequestCounts};
 use crate::splitting::{SplitDriver, SplitFault};
@@ -28,7 +29,7 @@ pub struct Plan {
     pub seed: u64,
     pub setup: ClusterSetup,
     pub faults: Vec<Fault>,
-    /// Faults that are injected at specific stages of a split of a Raft group.
+    /// Faults that are injected at specific stages of a split of a Raft group, or of a slot move.
     pub split_faults: Vec<SplitFault>,
     /// Each node also gets a read-only client. This keeps reads arriving at a deposed leader, where the other clients
     /// are soon stuck in a write.
@@ -59,6 +60,7 @@ pub struct RunStats {
     pub completed_scenarios: u64,
     pub completed_splits: usize,
     pub aborted_splits: usize,
+    pub moves: MoveCounts,
 }
 
 impl Plan {
@@ -77,6 +79,7 @@ impl Plan {
             nodes: [3, 3, 3, 5][below(4) as usize],
             groups: 1,
             split_parent_cohorts: &[],
+            has_slot_moves: false,
             cores,
             has_dedicated_raft_core,
             durability: ["high", "high", "low", "medium"][below(4) as usize],
@@ -116,6 +119,7 @@ impl Plan {
                 nodes: 3,
                 groups: 1,
                 split_parent_cohorts: &[],
+                has_slot_moves: false,
                 cores: 1,
                 has_dedicated_raft_core: false,
                 durability: "high",
@@ -273,6 +277,7 @@ and: {other}"
                 .map(|one| one.split_aborts_at_last_wipe.get())
                 .sum::<usize>()
                 / 3,
+            moves: cluster.move_counts.get(),
         })
     }
 }

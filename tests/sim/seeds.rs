@@ -15,7 +15,7 @@ use quorate::rt::sim::storage::Device;
 use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault, SCRIPTED_SCENARIOS};
 use crate::record::RequestCounts;
 use crate::run::{Plan, RunStats};
-use crate::{disasters, splits, swarm};
+use crate::{disasters, moving, splits, swarm};
 
 /// The number of seeds in a default test run.
 const DEFAULT_SEED_COUNT: u64 = 200;
@@ -325,6 +325,7 @@ fn replay_one_seed() {
     let seed = env_number("QUORATE_SIM_SEED", 0);
     let plan = match env_number("QUORATE_SIM_SWARM", 0) {
         0 if env_number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),
+        0 if env_number("QUORATE_SIM_MOVES", 0) > 0 => moving::plan(seed),
         0 if env_number("QUORATE_SIM_DISASTERS", 0) > 0 => disasters::plan(seed),
         0 => plan(seed),
         _ => swarm::plan(seed),

@@ -8,11 +8,13 @@ use std::rc::Rc;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 
+use quorate::node::simulated::SimulatedNode;
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine, address};
 use crate::global_clients::GlobalClients;
+use crate::moving;
 use crate::nemesis::{self, cut_link, heal_link, restart_later, sleep_random_ms, spawn_on_node};
 use crate::outages::schedule_fault_end;
 use crate::ownership::{SplitEvent, SplitStage};
@@ -81,6 +83,9 @@ impl SplitDriver {
             self.spawn_pipelines(machine.number, u64::MAX, 800);
         }
         self.spawn(self.global_clients.clone().run());
+        if self.cluster.setup.has_slot_moves {
+            moving::start(&self);
+        }
         let (listener, mut events) = mpsc::unbounded();
         self.cluster
             .entry_tracker
@@ -94,7 +99,7 @@ impl SplitDriver {
         });
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         let clients = self.active_tasks.clone();
         clients.update(|count| count + 1);
         rt::spawn(async move {
@@ -103,7 +108,7 @@ impl SplitDriver {
         });
     }
 
-    fn spawn_pipelines(&self, machine: u64, count: u64, think_ms: u64) {
+    pub fn spawn_pipelines(&self, machine: u64, count: u64, think_ms: u64) {
         self.spawn(Rc::new((self.new_worker)(machine)).run_pipelines(count, think_ms));
     }
 
@@ -238,7 +243,7 @@ async fn wipe_and_rejoin(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
 }
 
 /// Injects `fault` on `victim`. `origin` is the machine on which the split reached its stage.
-fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin: u64) {
+pub fn inject_fault(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, origin: u64) {
     let (number, Some(process)) = (victim.number, victim.process()) else {
         return;
     };
@@ -332,31 +337,43 @@ fn may_wipe(cluster: &Cluster, victim: &Machine) -> bool {
     cluster.setup.is_durable() && is_first && cluster.is_split_learner(victim)
 }
 
+/// The machine's node and the id of its group, if the node is a member of the group that the splits have put it in.
+pub fn settled_node(
+    cluster: &Cluster,
+    machine: &Machine,
+) -> Result<(Rc<SimulatedNode>, u16), String> {
+    let splits = &cluster.entry_tracker.splits;
+    let (number, group) = (machine.number, splits.new_group_of(machine.number));
+    let running = machine
+        .running_node()
+        .ok_or(format!("node {number} is down"))?;
+    let (state, group) = (running.state(), group.unwrap_or(0));
+    let is_member = state
+        .members
+        .iter()
+        .any(|one| one.member.id == state.node_id);
+    let is_splitting = state
+        .members
+        .iter()
+        .any(|one| one.destination_group.is_some());
+    if running.group_id() != group || !is_member || is_splitting || !state.has_quorum {
+        return Err(format!("node {number} has not settled in group {group}"));
+    }
+    Ok((running, group))
+}
+
 /// Checks that every split has completed: each node is a member of its group, serves that group's slots, and has no
 /// keys of other slots. The groups' slot ranges must cover all slots without overlap.
 pub fn check_splits_complete(cluster: &Cluster) -> Result<(), String> {
     let splits = &cluster.entry_tracker.splits;
     let mut served = Vec::new();
     for machine in &cluster.machines {
-        let (number, group) = (machine.number, splits.new_group_of(machine.number));
-        let running = machine
-            .running_node()
-            .ok_or(format!("node {number} is down"))?;
-        let (state, group) = (running.state(), group.unwrap_or(0));
-        let is_member = state
-            .members
-            .iter()
-            .any(|one| one.member.id == state.node_id);
-        let is_splitting = state
-            .members
-            .iter()
-            .any(|one| one.destination_group.is_some());
-        if running.group_id() != group || !is_member || is_splitting || !state.has_quorum {
-            return Err(format!("node {number} has not settled in group {group}"));
-        }
+        let (number, (running, group)) = (machine.number, settled_node(cluster, machine)?);
         let expected = splits.slots_of_group(group, u64::MAX);
         for slots in running.owned_slots_if_stable() {
-            let slots = slots.map(|slots| slots.start..slots.end);
+            let slots = slots
+                .and_then(|slots| slots.ranges().next())
+                .map(|slots| slots.start..slots.end);
             if slots != expected && !machine.is_witness {
                 return Err(format!("node {number} has {slots:?}, not {expected:?}"));
             }

@@ -1,0 +1,357 @@
+//! Simulations in which an operator moves slots between Raft groups, aborts moves, moves slots back and drains groups,
+//! under load, with the random faults of the module `swarm` and with faults aimed at the stages of each move.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use quorate::base::slot::SlotRange;
+use quorate::base::slot_set::SlotSet;
+use quorate::node::simulated::{Import, Move, MovePhase};
+use quorate::rt::sim::storage::Device;
+use quorate::rt::{self, sim};
+
+use crate::cluster::{Cluster, Machine};
+use crate::nemesis::{sleep_random_ms, spawn_on_node};
+use crate::run::{Plan, RunStats};
+use crate::seeds::{env_number, run_seeds_in_parallel};
+use crate::splitting::{SplitDriver, SplitFault, inject_fault, settled_node};
+use crate::swarm;
+
+/// The number of seeds in a default test run.
+const DEFAULT_SEED_COUNT: u64 = 8;
+
+/// How often the nodes' catalogs are inspected for a new stage. Shorter than most writes to a log.
+const STAGE_POLL_INTERVAL: Duration = Duration::from_micros(500);
+
+/// Each topology is the number of Raft groups at bootstrap, and the parent cohort of each later split.
+const TOPOLOGIES: &[(u64, &[usize])] = &[(2, &[]), (3, &[]), (2, &[]), (1, &[0])];
+
+const MOVE_FAULTS: &[SplitFault] = &[
+    SplitFault::Kill,
+    SplitFault::Kill,
+    SplitFault::Crash,
+    SplitFault::Partition,
+    SplitFault::Stall(Device::Log),
+    SplitFault::Pause,
+    SplitFault::Checkpoint,
+    SplitFault::TransferLeadership,
+    SplitFault::Abort,
+];
+
+/// What the operator has achieved in a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MoveCounts {
+    pub completed: u64,
+    pub aborted: u64,
+    pub moved_back: u64,
+    pub drained_groups: u64,
+}
+
+/// The stages of an attempt at a move, at which the simulation injects faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum MoveStage {
+    Copying,
+    Importing,
+    Paused,
+    Ready,
+    Decided,
+    Owned,
+    Verifying,
+}
+
+/// Starts the operator and the fault injector.
+pub fn start(driver: &Rc<SplitDriver>) {
+    driver.spawn(run_operator(driver.clone()));
+    driver.spawn(watch_stages(driver.clone()));
+}
+
+fn count(cluster: &Cluster, change: impl FnOnce(&mut MoveCounts)) {
+    let mut counts = cluster.move_counts.get();
+    change(&mut counts);
+    cluster.move_counts.set(counts);
+}
+
+fn pick<T: Clone>(items: &[T]) -> T {
+    items[sim::below(items.len() as u64) as usize].clone()
+}
+
+/// The slots of each group according to its leader, once all groups have a leader and no move is in progress.
+async fn wait_for_stable_owners(cluster: &Cluster) -> BTreeMap<u16, SlotSet> {
+    let group_count = cluster.setup.groups as usize + cluster.setup.split_parent_cohorts.len();
+    loop {
+        sleep_random_ms(5, 40).await;
+        let leaders = cluster.data_machines().filter(|one| one.is_leader());
+        let mut leaders = Vec::from_iter(leaders.filter_map(|one| one.running_node()));
+        leaders.sort_by_key(|running| running.state().term);
+        let mut states = BTreeMap::new();
+        for running in leaders {
+            states.insert(running.group_id(), running.move_state());
+        }
+        let stable = states.into_iter().filter_map(|(group, state)| match state {
+            Some((slots, None, None)) => Some((group, slots)),
+            _ => None,
+        });
+        let owners = BTreeMap::from_iter(stable);
+        let split_count = cluster.entry_tracker.splits.completed_splits().len();
+        if split_count + 1 == group_count && owners.len() == group_count && is_partition(&owners) {
+            return owners;
+        }
+    }
+}
+
+/// Whether every slot has exactly one owner.
+fn is_partition(owners: &BTreeMap<u16, SlotSet>) -> bool {
+    let all = owners
+        .values()
+        .fold(SlotSet::empty(), |all, one| all.union(one));
+    all.is_all() && owners.values().map(SlotSet::count).sum::<usize>() == all.count()
+}
+
+/// Runs `RAFT arguments` on a random data node, and returns whether it replied with success.
+async fn run_command(cluster: &Cluster, arguments: String) -> bool {
+    let machine = pick(&Vec::from_iter(cluster.data_machines()));
+    let (sender, outcome) = oneshot::channel();
+    let sent = arguments.clone();
+    spawn_on_node(machine, |running| async move {
+        drop(sender.send(running.run_move_command(&sent).await));
+    });
+    let outcome = outcome.await;
+    tracing::info!("RAFT {arguments} on node {}: {outcome:?}", machine.number);
+    outcome == Ok(Ok(()))
+}
+
+/// Repeats a move until `target` owns `slots`. If `aborts_first`, tries to abort the first move that starts.
+async fn move_slots(cluster: &Cluster, slots: SlotRange, target: u16, mut aborts_first: bool) {
+    let arguments = format!("MOVE {} {} TO {target}", slots.start, slots.end - 1);
+    let is_owner =
+        async || SlotSet::from(slots).is_subset(&wait_for_stable_owners(cluster).await[&target]);
+    if is_owner().await {
+        return;
+    }
+    loop {
+        if !run_command(cluster, arguments.clone()).await {
+            sleep_random_ms(50, 300).await;
+        } else if std::mem::take(&mut aborts_first) {
+            sleep_random_ms(0, pick(&[1, 10, 50])).await;
+            abort_moves(cluster).await;
+        }
+        if is_owner().await {
+            return count(cluster, |counts| counts.completed += 1);
+        }
+    }
+}
+
+async fn abort_moves(cluster: &Cluster) {
+    if run_command(cluster, "MOVE ABORT".into()).await {
+        count(cluster, |counts| counts.aborted += 1);
+    }
+}
+
+/// Moves slots until the workload stops, and completes at least one move.
+async fn run_operator(driver: Rc<SplitDriver>) {
+    let cluster = &driver.cluster;
+    while !driver.stop.get() || cluster.move_counts.get().completed == 0 {
+        let owners = wait_for_stable_owners(cluster).await;
+        let sources = Vec::from_iter(owners.iter().filter(|(_, slots)| !slots.is_empty()));
+        let (&source, owned) = pick(&sources);
+        let targets = Vec::from_iter(owners.keys().copied().filter(|group| *group != source));
+        let kind = sim::below(5);
+        if kind == 0 {
+            for slots in owned.ranges() {
+                move_slots(cluster, slots, pick(&targets), false).await;
+            }
+            count(cluster, |counts| counts.drained_groups += 1);
+            continue;
+        }
+        // Large ranges, because the workload has few keys. Some span several owners.
+        let within = match kind {
+            1 => SlotRange::ALL,
+            _ => pick(&Vec::from_iter(owned.ranges())),
+        };
+        let margin = || sim::below(u64::from(within.end - within.start) / 3 + 1) as u16;
+        let slots = SlotRange {
+            start: within.start + margin(),
+            end: within.end - margin(),
+        };
+        move_slots(cluster, slots, pick(&targets), sim::below(3) == 0).await;
+        if kind == 2 {
+            move_slots(cluster, slots, source, false).await;
+            count(cluster, |counts| counts.moved_back += 1);
+        }
+        sleep_random_ms(0, 400).await;
+    }
+}
+
+/// The attempts that a node's catalog shows, with their stages. `last_import` is the import that it showed before.
+fn stages_of(
+    (slots, outgoing, import): &(SlotSet, Option<Move>, Option<Import>),
+    last_import: Option<Import>,
+) -> impl Iterator<Item = (u64, MoveStage)> {
+    let as_source = outgoing.as_ref().and_then(|one| match one.phase {
+        MovePhase::Copying => Some((one.attempt, MoveStage::Copying)),
+        MovePhase::Paused => Some((one.attempt, MoveStage::Paused)),
+        MovePhase::Decided => Some((one.attempt, MoveStage::Decided)),
+        MovePhase::Verifying => Some((one.attempt, MoveStage::Verifying)),
+        MovePhase::Diverged | MovePhase::Done | MovePhase::Aborted => None,
+    });
+    let as_target = import.as_ref().map(|one| match one.is_ready {
+        true => (one.attempt, MoveStage::Ready),
+        false => (one.attempt, MoveStage::Importing),
+    });
+    let owned = last_import.filter(|one| one.slots.is_subset(slots));
+    let owned = owned.map(|one| (one.attempt, MoveStage::Owned));
+    [as_source, as_target, owned].into_iter().flatten()
+}
+
+/// Adds load, and sometimes a fault, whenever an attempt reaches a stage on the first node.
+async fn watch_stages(driver: Rc<SplitDriver>) {
+    let (mut seen, mut imports) = (BTreeSet::new(), BTreeMap::new());
+    while !driver.stop.get() {
+        rt::sleep(STAGE_POLL_INTERVAL).await;
+        for machine in driver.cluster.data_machines() {
+            let Some(state) = machine
+                .running_node()
+                .and_then(|running| running.move_state())
+            else {
+                continue;
+            };
+            if let Some(outgoing) = state
+                .1
+                .as_ref()
+                .filter(|one| one.phase == MovePhase::Diverged)
+            {
+                let reason = format!("the digests of a move differ: {outgoing}");
+                driver.cluster.report_violation(reason);
+            }
+            let last_import = imports.insert(machine.number, state.2.clone()).flatten();
+            for (_, stage) in stages_of(&state, last_import).filter(|one| seen.insert(*one)) {
+                if matches!(stage, MoveStage::Importing | MoveStage::Paused) {
+                    let home = driver.cluster.random_machine().number;
+                    driver.spawn_pipelines(home, 6, 4);
+                }
+                if !driver.faults.is_empty() && sim::below(8) == 0 {
+                    inject_move_fault(&driver, stage, machine);
+                }
+            }
+        }
+    }
+}
+
+/// `origin` is the machine on which the move reached `stage`, normally a leader.
+fn inject_move_fault(driver: &SplitDriver, stage: MoveStage, origin: &Machine) {
+    let (cluster, fault) = (driver.cluster.clone(), pick(&driver.faults));
+    if fault == SplitFault::Abort {
+        return driver.spawn(async move { abort_moves(&cluster).await });
+    }
+    let kind = sim::below(6);
+    let is_in_group = |machine: &Machine| machine.group_id.get() == origin.group_id.get();
+    let is_victim = |machine: &&Rc<Machine>| match kind {
+        0 => is_in_group(machine),
+        1 => !is_in_group(machine) && machine.is_leader(),
+        2 => machine.is_leader(),
+        _ => machine.number == origin.number,
+    };
+    let victims = Vec::from_iter(cluster.machines.iter().filter(is_victim));
+    let numbers = Vec::from_iter(victims.iter().map(|one| one.number));
+    tracing::info!(
+        "move fault: {fault:?} of {numbers:?}, {stage:?} on {}",
+        origin.number
+    );
+    for victim in victims {
+        inject_fault(&cluster, fault, victim, origin.number);
+    }
+}
+
+/// Checks that every move has ended: the nodes of a group agree on its slots and have no keys of other slots, and every
+/// slot has exactly one owner.
+pub fn check_moves_complete(cluster: &Cluster) -> Result<(), String> {
+    let mut owners = BTreeMap::new();
+    for machine in &cluster.machines {
+        let (number, (running, group)) = (machine.number, settled_node(cluster, machine)?);
+        for slots in running
+            .owned_slots_if_stable()
+            .into_iter()
+            .filter(|_| !machine.is_witness)
+        {
+            let slots = slots.ok_or_else(|| {
+                format!("node {number} is not stable: {:?}", running.move_state())
+            })?;
+            let expected = owners.entry(group).or_insert_with(|| slots.clone());
+            if slots != *expected {
+                return Err(format!("node {number} has {slots}, not {expected}"));
+            }
+        }
+    }
+    match is_partition(&owners) {
+        true => Ok(()),
+        false => Err(format!("a slot has no owner or several: {owners:?}")),
+    }
+}
+
+/// Derives a plan from `seed`.
+pub fn plan(seed: u64) -> Plan {
+    let (mut plan, mut rng) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
+    let setup = &mut plan.setup;
+    (setup.groups, setup.split_parent_cohorts) = TOPOLOGIES[seed as usize % TOPOLOGIES.len()];
+    setup.nodes = 3 * (setup.groups + setup.split_parent_cohorts.len() as u64);
+    setup.has_witness &= setup.groups == 1;
+    // A target whose memory is full refuses every move.
+    (setup.has_slot_moves, setup.is_memory_full) = (true, false);
+    let fault = |_| MOVE_FAULTS[rng.random_range(0..MOVE_FAULTS.len())];
+    plan.split_faults = (0..1 + seed % 3).map(fault).collect();
+    // Some seeds have only the aimed faults, so that more moves complete under load.
+    plan.nemesis_count = rng.random_range(0..=1);
+    plan.duration = Duration::from_secs(8 + 2 * setup.split_parent_cohorts.len() as u64);
+    plan
+}
+
+fn check_some_move_completed(outcome: RunStats) -> Result<RunStats, String> {
+    match outcome.moves.completed {
+        0 => Err(format!("no move completed: {outcome:?}")),
+        _ => Ok(outcome),
+    }
+}
+
+#[test]
+fn move_seeds_pass() {
+    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, check_some_move_completed);
+    assert!(
+        requests.acknowledged > 300 * seeds,
+        "too little load: {requests:?}"
+    );
+}
+
+#[test]
+#[ignore = "runs for QUORATE_SIM_STEPS steps from QUORATE_SIM_SEED"]
+fn move_seeds_pass_in_a_long_run() {
+    let first = env_number("QUORATE_SIM_SEED", 1_000_000);
+    let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
+    run_seeds_in_parallel(first..u64::MAX, steps_max, plan, check_some_move_completed);
+}
+
+#[test]
+fn no_request_has_an_unknown_outcome_during_fault_free_moves() {
+    let mut plan = Plan::three_nodes(env_number("QUORATE_SIM_SEED", 0), &[]);
+    (
+        plan.setup.nodes,
+        plan.setup.groups,
+        plan.setup.has_slot_moves,
+    ) = (6, 2, true);
+    (plan.nemesis_count, plan.duration) = (0, Duration::from_secs(10));
+    let outcome = plan.run().unwrap_or_else(|reason| panic!("{reason}"));
+    let moves = outcome.moves;
+    let counts = [
+        moves.completed,
+        moves.aborted,
+        moves.moved_back,
+        moves.drained_groups,
+    ];
+    assert!(!counts.contains(&0), "{outcome:?}");
+    assert_eq!(outcome.requests.uncertain, 0, "{outcome:?}");
+}
