@@ -1,8 +1,10 @@
-//! Cluster clients and BullMQ keep writing while a Raft group of three nodes is split into two groups of three.
+//! Cluster clients and BullMQ keep writing while a Raft group of three nodes is split into two groups of three, and
+//! while slots move between those.
 
 use std::path::Path;
 use std::time::Duration;
 
+use crate::groups::moves::move_slots;
 use crate::groups::serves_all_slots;
 use crate::kit::{ChildProgram, Cluster, ok};
 
@@ -57,7 +59,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
 }
 
 #[test]
-fn cluster_clients_and_bullmq_keep_working_during_a_group_split() {
+fn cluster_clients_and_bullmq_keep_working_during_a_group_split_and_slot_moves() {
     let mut cluster = Cluster::on_loopback(6, 1, &["--follower-mode", "redirect"]);
     cluster.bootstrap(3);
     join_learners(&mut cluster, 3);
@@ -78,6 +80,11 @@ fn cluster_clients_and_bullmq_keep_working_during_a_group_split() {
         assert_eq!(script.read_line(), "running");
     }
     split_group(&cluster, 3);
+    // The ranges include BullMQ's slot.
+    for arguments in ["10000 13000 TO 0", "4000 12500 TO 8192"] {
+        std::thread::sleep(WRITE_DURATION_AFTER_SPLIT / 2);
+        move_slots(&cluster, 0, arguments);
+    }
     std::thread::sleep(WRITE_DURATION_AFTER_SPLIT);
     for script in &mut scripts {
         script.send_line("stop");

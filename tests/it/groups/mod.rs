@@ -1,11 +1,12 @@
 //! Partitioning of the slots over several Raft groups, tested with real processes.
 //!
 //! `RAFT SPLIT` turns learners of a group into a new group, which takes over the upper range of the original group's
-//! slots. A group's id is its first slot.
+//! slots. `RAFT MOVE` moves slots between existing groups.
 //!
 //! - `splits`: `RAFT SPLIT` under load and with killed nodes, and when it is refused.
 //! - `split_checks`: when a split needs `FORCE`.
 //! - `unowned`: how a group drops the keys that belong to the other group after a split.
+//! - `moves`: `RAFT MOVE`, `RAFT RETIRE` and `quorate rebalance`.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
@@ -20,6 +21,7 @@ mod commands;
 mod disasters;
 mod failover;
 mod generations;
+pub mod moves;
 mod outages;
 mod pops;
 mod split_checks;

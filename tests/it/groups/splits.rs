@@ -25,7 +25,7 @@ struct AppendHistory {
 }
 
 #[derive(Default)]
-struct WriteLoad {
+pub struct WriteLoad {
     completed_pipelines: AtomicU64,
     should_stop: AtomicBool,
 }
@@ -88,7 +88,7 @@ impl WriteLoad {
         appended
     }
 
-    fn await_more_writes(&self) {
+    pub fn await_more_writes(&self) {
         let wanted = self.completed_pipelines.load(Ordering::SeqCst) + 20;
         eventually("more writes", || {
             self.completed_pipelines.load(Ordering::SeqCst) >= wanted
@@ -98,7 +98,7 @@ impl WriteLoad {
 
 /// Runs `action` with a writer on every node, then reads back what each has appended. Returns the errors that the
 /// writers saw.
-fn run_under_write_load(
+pub fn run_under_write_load(
     cluster: &mut Cluster,
     action: impl FnOnce(&mut Cluster, &WriteLoad),
 ) -> Vec<String> {
