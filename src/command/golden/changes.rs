@@ -273,10 +273,11 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         let is_write = spec.flags.has(Flags::WRITE) && spec.group != Group::Scripting;
         // Commands that change only the catalog (settings, users, scripts) touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
-        // Keys whose slots have moved to another Raft group are dropped without reporting a change. The confirmation of
-        // a pop changes no key.
+        // Keys whose slots move between Raft groups are stored and dropped without reporting a change. The confirmation
+        // of a pop changes no key.
         let is_silent = [
             crate::command::group_split::DROP_UNOWNED_KEYS_ID,
+            crate::command::moves::TAKE_ID,
             crate::command::pops::CONFIRM_ID,
         ]
         .contains(&spec.id);
