@@ -301,6 +301,13 @@ impl Group {
         metrics.borrow_watched().membership_config.clone()
     }
 
+    pub(in crate::raft) fn has_member(&self, id: u64) -> bool {
+        self.current_membership()
+            .membership()
+            .get_node(&id)
+            .is_some()
+    }
+
     /// Waits until this node, as leader, has applied every committed entry. Call it before deciding on a membership
     /// change. It needs no valid lease, only a recent quorum, because a deposed leader could not commit that change.
     ///

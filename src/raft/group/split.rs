@@ -156,6 +156,15 @@ impl Group {
         }
     }
 
+    /// Whether `vote` belongs to another group than this node's own vote does. Only log entries may take a node to
+    /// another group: by adopting a stray term, it would stop serving its own.
+    pub(in crate::raft) fn is_of_another_group(&self, vote: Vote) -> bool {
+        let group = |vote: Vote| group_of(vote.leader_id.term);
+        self.voter_client
+            .saved_vote()
+            .is_some_and(|saved| group(saved) != group(vote))
+    }
+
     /// The new group to which `membership` moves this node, if any.
     fn local_split_target(&self, membership: &Membership) -> Option<SplitTarget> {
         membership.get_node(self.raft.node_id())?.split_target

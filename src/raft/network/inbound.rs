@@ -369,6 +369,12 @@ impl PeerSession {
         if is_heartbeat && !request.entries.is_empty() {
             return Err(FrameError::MalformedPayload(kind as u8));
         }
+        if is_heartbeat
+            && request.prev_log_id.is_none()
+            && handlers.group.is_of_another_group(request.vote)
+        {
+            return Ok(reject("this node is in another group"));
+        }
         self.has_carried_appends.set(true);
         let asks_for_lease = matches!(kind, RequestKind::Append | RequestKind::Heartbeat);
         Ok(

@@ -15,6 +15,7 @@
 //!   heartbeat only resets the follower's election timer.
 //! - Leases, reads and quorum checks do not count the responses to these heartbeats (`peers::acks`). A response with a
 //!   higher vote stops the heartbeats.
+//! - Only members get them, and a node of another group rejects them.
 //! - The thread sends for at most [`LEADER_BUSY_MS_MAX`] after the core's last keepalive, and only if the node was
 //!   leader then.
 

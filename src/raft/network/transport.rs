@@ -411,10 +411,17 @@ impl TransportState {
             .is_some_and(|serving| serving.group.is_leader())
     }
 
-    /// The destinations for the heartbeat thread's connections: one for each member that this node has a link to.
+    /// The destinations for the heartbeat thread's connections: one for each member that this node has a link to. Links
+    /// outlast membership, such as those to the group that this node has left in a split.
     pub(super) fn heartbeat_targets(&self) -> BTreeSet<LinkTarget> {
         let links = self.links.borrow();
-        let members = links.keys().filter(|target| target.id != 0);
+        let serving = self.handlers.borrow();
+        let is_member = |id| {
+            serving
+                .as_ref()
+                .is_some_and(|serving| serving.group.has_member(id))
+        };
+        let members = links.keys().filter(|target| is_member(target.id));
         let followers = members.map(|target| LinkTarget {
             class: ConnectionClass::Votes,
             ..target.clone()

@@ -4,8 +4,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate::base::limits::PEER_PRECONNECT_MS;
+
 use super::{
-    HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, dbsize, expect_replies, split_command,
+    HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, await_reply, dbsize, expect_replies,
+    split_command,
 };
 use crate::kit::{
     Cluster, NodeEndpoint, SMALL_LOG_ARGS, TEST_TIMEOUT, Value, command, eventually, format_reply,
@@ -427,4 +430,32 @@ fn after_a_split_the_cluster_holds_more_data_than_the_maxmemory_of_one_node() {
             "{key}"
         );
     }
+}
+
+/// A node that has just been a voter still has connections to the other voters.
+#[test]
+fn a_stalled_leader_does_not_disturb_the_group_that_it_has_left() {
+    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    cluster.bootstrap(3);
+    std::thread::sleep(Duration::from_millis(2 * PEER_PRECONNECT_MS));
+    let staying = cluster.leader();
+    let leaving = [1, 2].map(|offset| (staying + offset) % 3);
+    let addresses = leaving.map(|node| cluster.address(node));
+    for address in &addresses {
+        await_reply(&cluster, staying, &format!("RAFT DEMOTE {address}"), "OK");
+    }
+    await_reply(
+        &cluster,
+        staying,
+        &format!("RAFT SPLIT {} SLOT 8192 FORCE", addresses.join(" ")),
+        "OK",
+    );
+    await_groups(&cluster, 2);
+    let term = cluster.raft_number(staying, "raft_term");
+    // The first stalls give the new leader time to connect its heartbeat thread.
+    for node in leaving.repeat(2) {
+        assert_eq!(cluster.connect(node).run("DEBUG SLEEP 0.7"), ok());
+    }
+    assert_eq!(cluster.connect(staying).run("SET {b}key 1"), ok());
+    assert_eq!(cluster.raft_number(staying, "raft_term"), term);
 }
