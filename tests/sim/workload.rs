@@ -160,6 +160,10 @@ impl Worker {
             .send_and_await_last_reply(requests, REPLY_TIMEOUT)
             .await;
         self.expect_reply(session, request, &reply);
+        if matches!(&reply, Ok(Reply::Error(text)) if text.contains("aborted meanwhile")) {
+            let reason = format!("{request} was refused, although nothing could overtake it");
+            self.cluster.report_violation(reason);
+        }
         classify_reply(&self.cluster, reply, request)
     }
 

@@ -32,12 +32,9 @@ impl Engine {
         if let Some(groups) = self.raft.as_ref().and_then(|raft| raft.groups.as_ref()) {
             return groups.queue_for_forwarding(forwards, is_overdue);
         }
-        let refuse = |forward: ForwardedCommand| ForwardedCommandReply {
-            caller: forward.caller,
-            reply: "-CLUSTERDOWN this node has no peer port to reach other groups\r\n".into(),
-            is_local_error: true,
-            has_timed_out: false,
-            write_position: None,
+        let refuse = |forward: ForwardedCommand| {
+            let text = "CLUSTERDOWN this node has no peer port to reach other groups";
+            ForwardedCommandReply::local_error(forward.caller, &text)
         };
         self.send_forwarded_replies_to_cores(forwards.into_iter().map(refuse).collect());
     }
@@ -71,15 +68,19 @@ impl Engine {
 
     pub(super) fn deliver_forwarded_replies(
         &mut self,
-        replies: Vec<ForwardedCommandReply>,
+        mut replies: Vec<ForwardedCommandReply>,
         clients: &mut impl Clients,
     ) {
+        if replies.iter().any(|one| one.returned_command.is_some()) {
+            self.requeue_returned_commands(&mut replies, clients);
+        }
         for ForwardedCommandReply {
             caller,
             mut reply,
             is_local_error,
             has_timed_out,
             write_position,
+            ..
         } in replies
         {
             if is_local_error {
@@ -98,6 +99,39 @@ impl Engine {
                 .complete(client, &caller, &mut |out| out.extend_from_slice(&reply));
             self.metrics.iteration_budget.charge_reply(reply.len());
         }
+    }
+
+    /// Takes the returned commands that end their connection's pipeline out of `replies`, and queues them again. No later
+    /// request can have run ahead of those.
+    #[cold]
+    fn requeue_returned_commands(
+        &mut self,
+        replies: &mut Vec<ForwardedCommandReply>,
+        clients: &mut impl Clients,
+    ) {
+        let (mut requeued, mut answered) = (Vec::new(), Vec::new());
+        let mut first_requeued_seqs = BTreeMap::new();
+        let routing = &mut self.outbox.routing;
+        for mut one in replies.drain(..).rev() {
+            if let Some(client) = clients.client(one.caller.client)
+                && let end = first_requeued_seqs
+                    .entry(one.caller.client)
+                    .or_insert(client.next_reply_seq())
+                && let Some(command) = one
+                    .returned_command
+                    .take_if(|_| one.caller.seq.wrapping_add(1) == *end)
+            {
+                *end = one.caller.seq;
+                // Holds back new requests, even if this core has not seen the pause.
+                client.forwarding.slot_change_count_when_routed =
+                    routing.slot_change_count.wrapping_sub(1);
+                requeued.push(*command);
+            } else {
+                answered.push(one);
+            }
+        }
+        routing.forwards.extend(requeued.into_iter().rev());
+        replies.extend(answered.into_iter().rev());
     }
 
     /// Called when the group's slots have changed. Invalidates all client-side caches and forces Redis replicas into a

@@ -28,7 +28,7 @@ use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::{Caller, ForwardedCommand};
 
-const SPLIT_ABORTED_ERROR: &str =
+const OVERTAKEN_ERROR: &str =
     "TRYAGAIN the command has not run: a split or move of its slot was aborted meanwhile";
 
 /// Set in the id of the queue for a group's paused slots. No group id has this bit.
@@ -45,6 +45,22 @@ pub struct ForwardedCommandReply {
     pub has_timed_out: bool,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
     pub write_position: Option<(u16, u64)>,
+    /// The command, if its group has declined it and now serves its slot again. Its connection's core queues it again
+    /// unless a later request may have overtaken it; only then does the client get `reply`.
+    pub returned_command: Option<Box<ForwardedCommand>>,
+}
+
+impl ForwardedCommandReply {
+    pub fn local_error(caller: Caller, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
+        ForwardedCommandReply {
+            caller,
+            reply: format!("-{text}\r\n").into(),
+            is_local_error: true,
+            has_timed_out: false,
+            write_position: None,
+            returned_command: None,
+        }
+    }
 }
 
 /// An RPC that is ready to be sent to a group's leader. [`Forwarder::request`] returns its commands.
@@ -164,14 +180,18 @@ impl QueuedCommand {
         }
     }
 
-    fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
+    fn into_returned_reply(self) -> ForwardedCommandReply {
         ForwardedCommandReply {
-            caller: self.forwarded_command.caller,
-            reply: format!("-{text}\r\n").into(),
-            is_local_error: true,
-            has_timed_out: false,
-            write_position: None,
+            returned_command: Some(Box::new(ForwardedCommand {
+                returned_by_group: None,
+                ..self.forwarded_command
+            })),
+            ..ForwardedCommandReply::local_error(self.forwarded_command.caller, &OVERTAKEN_ERROR)
         }
+    }
+
+    fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
+        ForwardedCommandReply::local_error(self.forwarded_command.caller, text)
     }
 }
 
@@ -337,8 +357,7 @@ impl Forwarder {
                 continue;
             }
             if returned_by_group.is_some_and(|returned| returned.group == group) {
-                self.replies
-                    .push(item.into_error_reply(&SPLIT_ABORTED_ERROR));
+                self.replies.push(item.into_returned_reply());
                 continue;
             }
             if command.is_empty() {
@@ -404,6 +423,7 @@ impl Forwarder {
                     is_local_error: false,
                     has_timed_out: false,
                     write_position: (!caller.is_read).then_some((target.group, index)),
+                    returned_command: None,
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),
                 ItemResult::Uncertain => {
