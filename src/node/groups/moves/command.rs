@@ -5,7 +5,7 @@ use std::rc::Rc;
 use futures::future::join_all;
 
 use crate::base::clock;
-use crate::base::limits::{GROUP_RANGES_MAX, SPLIT_WAIT_MS};
+use crate::base::limits::{GROUP_DOWN_AFTER_MS, GROUP_RANGES_MAX, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::MovePhase;
@@ -136,6 +136,7 @@ impl Groups {
     }
 
     async fn find_moves(self: &Rc<Self>, id: Option<u64>) -> MoveResult<Vec<MoveReport>> {
+        self.await_complete_map().await?;
         let mut reports = self.collect_move_reports().await;
         reports.retain(|report| id.is_none_or(|id| report.record.id == id));
         match id {
@@ -143,6 +144,26 @@ impl Groups {
                 invalid_request_error(format!("no reachable group knows of move {id}"))
             }
             _ => Ok(reports),
+        }
+    }
+
+    /// Waits until this node knows a group for every slot, which it does not right after a restart.
+    async fn await_complete_map(self: &Rc<Self>) -> MoveResult<()> {
+        if self.cluster.group_map.borrow().is_empty() {
+            // It may not even have applied the split yet.
+            self.call_group(self.group().id(), &Request::state())
+                .await?;
+        }
+        let is_complete = || {
+            let map = self.cluster.group_map.borrow();
+            match map.is_empty() {
+                true => !self.catalog.borrow().is_partitioned(),
+                false => !map.has_unmapped_slots(),
+            }
+        };
+        match self.wait_until(GROUP_DOWN_AFTER_MS, is_complete).await {
+            true => Ok(()),
+            false => retryable_error("this node does not know all groups yet"),
         }
     }
 
@@ -157,9 +178,6 @@ impl Groups {
     /// Each group that owns some of `slots`, other than `target`, with those slots.
     fn sources_of(&self, slots: &SlotSet, target: u16) -> MoveResult<Vec<(u16, SlotSet)>> {
         let map = self.cluster.group_map.borrow();
-        if !map.is_empty() && map.has_unmapped_slots() {
-            return retryable_error("this node does not know all groups yet");
-        }
         let mut sources = Vec::new();
         for id in map.ids() {
             let owned = map.routed_slots(id);
@@ -182,17 +200,16 @@ impl Groups {
 
     /// Returns the id. A range with several owners gives one move from each, all with that id.
     async fn start_move(self: &Rc<Self>, range: SlotRange, target: u16) -> MoveResult<u64> {
+        self.await_complete_map().await?;
         let known = self.collect_move_reports().await;
         self.check_group_exists(target)?;
+        // The response also updates the map with the target's slots.
+        let room = Request::to_leader("room", &[]);
+        let free: u64 = parse_reply(&self.call_group(target, &room).await?)?;
         let sources = self.sources_of(&range.into(), target)?;
         if sources.is_empty() {
             return invalid_request_error(format!("group {target} already owns slots {range}"));
         }
-        let free: u64 = parse_reply(
-            &self
-                .call_group(target, &Request::to_leader("room", &[]))
-                .await?,
-        )?;
         let mut needed = 0;
         for (source, slots) in &sources {
             let weigh = Request::to_leader(
@@ -288,6 +305,7 @@ impl Groups {
                 "group 0 keeps the users, functions and settings, and cannot be retired",
             );
         }
+        self.await_complete_map().await?;
         self.collect_move_reports().await;
         if !self.cluster.group_map.borrow().owners().is_retired(group) {
             self.check_group_exists(group)?;
