@@ -1,18 +1,22 @@
 //! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups. A
 //! partitioned cluster gets one file per Raft group. Anything that a backup lacks is reported as an *omission*.
 
+use std::time::Duration;
+
 use clap::Command;
 
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, version_of_setting};
 use crate::data::rdb::AUX_FIELDS_RDB_VERSION;
-use crate::net::resp_client::Info;
+use crate::net::resp_client::{Endpoint, Info};
 use crate::storage::backup_store::{BackupMetadata, Location, WRITE_ERROR_PREFIX};
 
 use super::arguments::Arguments;
 use super::export::copy_snapshot;
+use super::groups::SLOTS_CHANGED_HINT;
 use super::options::{option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
-use super::output::outln;
+use super::output::{errln, outln};
 use super::snapshot::{NO_GROUP_ERROR, SnapshotSource, omit_group};
 use super::{EntryPoint, Tool};
 
@@ -31,6 +35,12 @@ For scheduled backups, set backup-dir on a node.",
     define_arguments,
     run: EntryPoint::Parsed(run),
 };
+
+/// How often a backup is started while slots change their owner.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Long enough for the nodes to agree on the new owners.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first major version of Redis with ACL users.
 const ACL_MAJOR_VERSION_MIN: u32 = 6;
@@ -53,22 +63,16 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         return Err("--keep must be at least 1".into());
     }
     let location = Location::parse(&arguments.positional[0])?;
-    let mut omissions = Omissions::default();
-    let mut written = Vec::new();
     let from = arguments.endpoint(from)?;
-    for mut source in SnapshotSource::connect_all(&from, arguments, &mut omissions)? {
-        let slots = source.group.slots.clone();
-        location.await_later_second(&slots);
-        match write_group_backup(&mut source, &location.for_group(&slots), &mut omissions) {
-            Ok(name) => written.push((slots, name, source.may_lag)),
-            Err(BackupError::Source(reason)) => {
-                omit_group(&slots, reason, arguments, &mut omissions)?
-            }
-            Err(BackupError::Target(reason)) => {
-                return Err(source.group.add_context(reason).into());
-            }
+    let mut attempts = 1..;
+    let (written, omissions) = loop {
+        let (mut omissions, may_repeat) =
+            (Omissions::default(), attempts.next() < Some(ATTEMPTS_MAX));
+        match write_backups(&from, &location, (arguments, may_repeat), &mut omissions)? {
+            Some(written) => break (written, omissions),
+            None => std::thread::sleep(ATTEMPT_INTERVAL),
         }
-    }
+    };
     // Older backups are not pruned after an incomplete one, unless `--allow-partial` is given.
     omissions.finish(arguments)?;
     if written.is_empty() {
@@ -81,6 +85,36 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// A written file: its slots, its name, and whether its node may lag.
+type WrittenBackup = (SlotSet, String, bool);
+
+/// Writes a file for each group. With `may_repeat`, returns `None` if slots have changed their owner meanwhile, so that
+/// the files would not hold each slot once.
+fn write_backups(
+    from: &Endpoint,
+    location: &Location,
+    (arguments, may_repeat): (&Arguments, bool),
+    omissions: &mut Omissions,
+) -> Result<Option<Vec<WrittenBackup>>, String> {
+    let mut written = Vec::new();
+    for mut source in SnapshotSource::connect_all(from, arguments, omissions)? {
+        let slots = source.group.slots.clone();
+        location.await_later_second(&slots);
+        match write_group_backup(&mut source, &location.for_group(&slots), omissions) {
+            Ok(name) => written.push((slots, name, source.may_lag)),
+            Err(BackupError::Source(reason))
+                if may_repeat && reason.ends_with(SLOTS_CHANGED_HINT) =>
+            {
+                errln!("slots have changed their owner: starting over");
+                return Ok(None);
+            }
+            Err(BackupError::Source(reason)) => omit_group(&slots, reason, arguments, omissions)?,
+            Err(BackupError::Target(reason)) => return Err(source.group.add_context(reason)),
+        }
+    }
+    Ok(Some(written))
 }
 
 /// Whether a backup failed while reading from the server (`Source`) or while writing the file (`Target`), with the
