@@ -31,7 +31,8 @@ pub enum Guarantee {
         slot: u16,
         slot_epoch: u32,
         index: u64,
-        is_write: bool,
+        /// For a write: its position in the log, which unlike `index` is the same on every member.
+        write_version: Option<u64>,
     },
 }
 

@@ -25,8 +25,8 @@ pub struct ForwardedCommand {
     /// `MOVED`.
     pub command: Vec<u8>,
     pub durability: Durability,
-    /// Set if this node's group declined the command during a split or a move that could still be aborted. The command
-    /// must then not run in that group, because later commands of the same connection may already have run there.
+    /// Set if this node's group declined the command during a split or a move that could still be aborted. Later
+    /// commands of the same connection may then run in that group ahead of it.
     pub returned_by_group: Option<Handback>,
 }
 
@@ -67,6 +67,13 @@ impl Shard {
     #[inline]
     pub(super) fn placement_if_not_served(&mut self, command: &Command<'_>) -> Option<Placement> {
         let served = self.served_slots.as_ref()?;
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ExpireImportedKeys)
+            && command.spec.id == crate::command::EXPIRE_ID
+            && self.catalog.import().is_some()
+        {
+            return None;
+        }
         placement_of(command, &mut self.spans).filter(|target| !served.can_run(*target))
     }
 
@@ -150,7 +157,7 @@ impl Shard {
                 slot,
                 slot_epoch,
                 index,
-                is_write,
+                write_version: is_write.then_some(command.version),
             });
         }
     }

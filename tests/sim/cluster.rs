@@ -26,7 +26,7 @@ use quorate::storage::log::meta::MetaDisk;
 use crate::client::SimConnections;
 use crate::disk::{Disk, DiskLog};
 use crate::durability::{self, EntryTracker};
-use crate::moving::MoveCounts;
+use crate::moving::{MoveAmbush, MoveCounts};
 use crate::reply::Reply;
 
 /// The cluster configuration of a simulation run.
@@ -40,6 +40,8 @@ pub struct ClusterSetup {
     pub split_parent_cohorts: &'static [usize],
     /// An operator moves slots between the groups, once all splits are complete.
     pub has_slot_moves: bool,
+    /// Replaces the random choice of where the faults of slot moves strike.
+    pub move_ambush: Option<MoveAmbush>,
     pub cores: usize,
     pub has_dedicated_raft_core: bool,
     /// The nodes' `durability` setting: `low`, `medium`, `high` or `all`.

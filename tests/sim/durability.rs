@@ -259,7 +259,7 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
             slot,
             slot_epoch,
             index,
-            is_write,
+            write_version,
         } = promise
         {
             let by_split = || match slot_epoch {
@@ -268,11 +268,11 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
                     .check_may_serve_slot(node, group, slot, index),
                 _ => Ok(()),
             };
-            let by_epoch = entry_tracker.splits.slot_epochs.check(
-                group,
-                (slot, slot_epoch),
-                is_write.then_some(index),
-            );
+            let by_epoch =
+                entry_tracker
+                    .splits
+                    .slot_epochs
+                    .check(group, (slot, slot_epoch), write_version);
             if let Err(reason) = by_epoch.and_then(|()| by_split()) {
                 cluster.report_violation(format!("ownership: node {node} {reason}"));
             }

@@ -12,11 +12,14 @@ use rand::{RngExt, SeedableRng};
 use quorate::base::slot::SlotRange;
 use quorate::base::slot_set::SlotSet;
 use quorate::node::simulated::{Import, Move, MovePhase};
+use quorate::rt::sim::Bug;
 use quorate::rt::sim::storage::Device;
 use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{sleep_random_ms, spawn_on_node};
+use crate::planted_bugs::expect_bug_detected;
+use crate::reply::Reply;
 use crate::run::{Plan, RunStats};
 use crate::seeds::{env_number, run_seeds_in_parallel};
 use crate::splitting::{SplitDriver, SplitFault, inject_fault, settled_node};
@@ -64,10 +67,58 @@ enum MoveStage {
     Verifying,
 }
 
-/// Starts the operator and the fault injector.
+/// The nodes that a fault strikes, relative to the one on which a move has reached a stage.
+#[derive(Debug, Clone, Copy)]
+enum Victims {
+    Origin,
+    OwnGroup,
+    OtherGroups,
+    OtherLeaders,
+    AllLeaders,
+}
+
+const RANDOM_VICTIMS: &[Victims] = &[
+    Victims::OwnGroup,
+    Victims::OtherLeaders,
+    Victims::AllLeaders,
+    Victims::Origin,
+    Victims::Origin,
+    Victims::Origin,
+];
+
+/// A stage at which faults strike most attempts, and their victims.
+#[derive(Debug, Clone, Copy)]
+pub struct MoveAmbush(MoveStage, Victims);
+
+/// Starts the operator, the fault injector, and a client whose keys expire during moves.
 pub fn start(driver: &Rc<SplitDriver>) {
     driver.spawn(run_operator(driver.clone()));
     driver.spawn(watch_stages(driver.clone()));
+    driver.spawn(write_expiring_keys(driver.clone()));
+}
+
+/// Sets keys with short TTLs, and persists some of them. Those must stay, whichever group has a copy with the TTL.
+async fn write_expiring_keys(driver: Rc<SplitDriver>) {
+    let (cluster, worker, mut persisted) = (&driver.cluster, (driver.new_worker)(1), Vec::new());
+    let request = async |line: String| {
+        let session = pick(&Vec::from_iter(cluster.data_machines())).connect()?;
+        worker.request(&session, &[line]).await.ok()
+    };
+    while !driver.stop.get() {
+        let key = format!("e{}", worker.history.next_unique_id());
+        request(format!("SET {key} 1 PX {}", 1 + sim::below(300))).await;
+        sleep_random_ms(1, 60).await;
+        if sim::below(3) == 0
+            && matches!(request(format!("PERSIST {key}")).await, Some(Reply::Int(1)))
+        {
+            persisted.push(key);
+        } else if !persisted.is_empty() && cluster.setup.is_durable() {
+            let key = pick(&persisted);
+            if matches!(request(format!("EXISTS {key}")).await, Some(Reply::Int(0))) {
+                cluster.report_violation(format!("{key} has expired after PERSIST"));
+            }
+        }
+    }
 }
 
 fn count(cluster: &Cluster, change: impl FnOnce(&mut MoveCounts)) {
@@ -230,31 +281,58 @@ async fn watch_stages(driver: Rc<SplitDriver>) {
             }
             let last_import = imports.insert(machine.number, state.2.clone()).flatten();
             for (_, stage) in stages_of(&state, last_import).filter(|one| seen.insert(*one)) {
+                if let Err(reason) = check_ended_moves(machine) {
+                    driver.cluster.report_violation(reason);
+                }
                 if matches!(stage, MoveStage::Importing | MoveStage::Paused) {
                     let home = driver.cluster.random_machine().number;
                     driver.spawn_pipelines(home, 6, 4);
                 }
-                if !driver.faults.is_empty() && sim::below(8) == 0 {
-                    inject_move_fault(&driver, stage, machine);
+                let victims = match driver.cluster.setup.move_ambush {
+                    Some(MoveAmbush(at, victims)) => {
+                        (at == stage && sim::below(4) > 0).then_some(victims)
+                    }
+                    None => (!driver.faults.is_empty() && sim::below(8) == 0)
+                        .then(|| pick(RANDOM_VICTIMS)),
+                };
+                if let Some(victims) = victims {
+                    inject_move_fault(&driver, stage, machine, victims);
                 }
             }
         }
     }
 }
 
+/// Checks that no move has ended in a way that only a forced recovery may cause.
+fn check_ended_moves(machine: &Machine) -> Result<(), String> {
+    let moves = machine.running_node().map(|running| running.ended_moves());
+    let needs_recovery = |one: &&Move| {
+        one.phase == MovePhase::Aborted
+            && ["has lost the copy", "has overtaken it"]
+                .iter()
+                .any(|text| one.reason.ends_with(text))
+    };
+    match moves.iter().flatten().find(needs_recovery) {
+        Some(one) => Err(format!(
+            "the groups of a move disagree on its decision: {one}"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// `origin` is the machine on which the move reached `stage`, normally a leader.
-fn inject_move_fault(driver: &SplitDriver, stage: MoveStage, origin: &Machine) {
+fn inject_move_fault(driver: &SplitDriver, stage: MoveStage, origin: &Machine, victims: Victims) {
     let (cluster, fault) = (driver.cluster.clone(), pick(&driver.faults));
     if fault == SplitFault::Abort {
         return driver.spawn(async move { abort_moves(&cluster).await });
     }
-    let kind = sim::below(6);
     let is_in_group = |machine: &Machine| machine.group_id.get() == origin.group_id.get();
-    let is_victim = |machine: &&Rc<Machine>| match kind {
-        0 => is_in_group(machine),
-        1 => !is_in_group(machine) && machine.is_leader(),
-        2 => machine.is_leader(),
-        _ => machine.number == origin.number,
+    let is_victim = |machine: &&Rc<Machine>| match victims {
+        Victims::Origin => machine.number == origin.number,
+        Victims::OwnGroup => is_in_group(machine),
+        Victims::OtherGroups => !is_in_group(machine),
+        Victims::OtherLeaders => !is_in_group(machine) && machine.is_leader(),
+        Victims::AllLeaders => machine.is_leader(),
     };
     let victims = Vec::from_iter(cluster.machines.iter().filter(is_victim));
     let numbers = Vec::from_iter(victims.iter().map(|one| one.number));
@@ -273,6 +351,8 @@ pub fn check_moves_complete(cluster: &Cluster) -> Result<(), String> {
     let mut owners = BTreeMap::new();
     for machine in &cluster.machines {
         let (number, (running, group)) = (machine.number, settled_node(cluster, machine)?);
+        check_ended_moves(machine)
+            .inspect_err(|reason| cluster.report_violation(reason.clone()))?;
         for slots in running
             .owned_slots_if_stable()
             .into_iter()
@@ -335,15 +415,24 @@ fn move_seeds_pass_in_a_long_run() {
     run_seeds_in_parallel(first..u64::MAX, steps_max, plan, check_some_move_completed);
 }
 
-#[test]
-fn no_request_has_an_unknown_outcome_during_fault_free_moves() {
-    let mut plan = Plan::three_nodes(env_number("QUORATE_SIM_SEED", 0), &[]);
+/// Two groups of three that exchange slots, without faults.
+fn two_groups(seed: u64) -> Plan {
+    let mut plan = Plan::three_nodes(seed, &[]);
     (
         plan.setup.nodes,
         plan.setup.groups,
         plan.setup.has_slot_moves,
     ) = (6, 2, true);
-    (plan.nemesis_count, plan.duration) = (0, Duration::from_secs(10));
+    (plan.nemesis_count, plan.duration) = (0, Duration::from_secs(4));
+    plan
+}
+
+#[test]
+fn no_request_has_an_unknown_outcome_during_fault_free_moves() {
+    let plan = Plan {
+        duration: Duration::from_secs(10),
+        ..two_groups(env_number("QUORATE_SIM_SEED", 0))
+    };
     let outcome = plan.run().unwrap_or_else(|reason| panic!("{reason}"));
     let moves = outcome.moves;
     let counts = [
@@ -354,4 +443,74 @@ fn no_request_has_an_unknown_outcome_during_fault_free_moves() {
     ];
     assert!(!counts.contains(&0), "{outcome:?}");
     assert_eq!(outcome.requests.uncertain, 0, "{outcome:?}");
+}
+
+fn expect_move_bug_detected(bug: Bug, ambush: Option<(SplitFault, MoveAmbush)>, symptoms: &[&str]) {
+    let broken = |seed| {
+        let mut plan = two_groups(seed);
+        (plan.bug, plan.setup.move_ambush) = (Some(bug), ambush.map(|one| one.1));
+        plan.split_faults.extend(ambush.map(|one| one.0));
+        plan
+    };
+    expect_bug_detected(
+        &format!("{bug:?}"),
+        broken,
+        |reason| symptoms.iter().any(|symptom| reason.contains(symptom)),
+        |plan| Plan { bug: None, ..plan },
+    );
+}
+
+#[test]
+fn checkers_detect_a_target_that_owns_slots_before_the_decision() {
+    let ambush = (
+        SplitFault::Crash,
+        MoveAmbush(MoveStage::Owned, Victims::OtherGroups),
+    );
+    let symptoms = ["after it has moved", "disagree on its decision"];
+    expect_move_bug_detected(Bug::OwnSlotsBeforeDecision, Some(ambush), &symptoms);
+}
+
+#[test]
+fn checkers_detect_a_decision_that_rests_on_an_earlier_pause() {
+    let ambush = (
+        SplitFault::Stall(Device::Log),
+        MoveAmbush(MoveStage::Paused, Victims::OtherGroups),
+    );
+    let symptoms = ["digests of a move differ", "not linearizable"];
+    expect_move_bug_detected(Bug::DecideOnEarlierPause, Some(ambush), &symptoms);
+}
+
+#[test]
+fn checkers_detect_a_target_that_gives_up_when_it_is_ready() {
+    let ambush = (
+        SplitFault::Stall(Device::Log),
+        MoveAmbush(MoveStage::Ready, Victims::OtherGroups),
+    );
+    expect_move_bug_detected(
+        Bug::CancelReadyImport,
+        Some(ambush),
+        &["disagree on its decision"],
+    );
+}
+
+#[test]
+fn checkers_detect_a_target_that_does_not_sync_its_import() {
+    let ambush = (
+        SplitFault::Crash,
+        MoveAmbush(MoveStage::Ready, Victims::OwnGroup),
+    );
+    expect_move_bug_detected(
+        Bug::ImportWithoutFsync,
+        Some(ambush),
+        &["disagree on its decision"],
+    );
+}
+
+#[test]
+fn checkers_detect_a_target_that_expires_imported_keys() {
+    expect_move_bug_detected(
+        Bug::ExpireImportedKeys,
+        None,
+        &["ownership", "digests of a move differ"],
+    );
 }

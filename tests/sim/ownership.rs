@@ -301,7 +301,7 @@ impl SlotOwnerChecker {
 /// Checks the slots that move: an epoch has one owner, and no write runs at an epoch after a higher one was served.
 #[derive(Default)]
 pub struct SlotEpochChecker {
-    /// By slot and epoch: the owner, and the highest log index after which any node has run a write.
+    /// By slot and epoch: the owner, and the highest log position at which any node has run a write.
     served: RefCell<BTreeMap<(u16, u32), (u16, u64)>>,
 }
 
@@ -316,21 +316,21 @@ impl SlotEpochChecker {
         &self,
         group: u16,
         (slot, epoch): (u16, u32),
-        write_index: Option<u64>,
+        write_version: Option<u64>,
     ) -> Result<(), String> {
         let mut served = self.served.borrow_mut();
         let is_superseded = served
             .range((slot, epoch + 1)..=(slot, u32::MAX))
             .next()
             .is_some();
-        let (owner, last_index) = served.entry((slot, epoch)).or_insert((group, 0));
+        let (owner, last_version) = served.entry((slot, epoch)).or_insert((group, 0));
         if epoch > 0 && *owner != group {
             return Err(format!(
                 "serves slot {slot} in epoch {epoch} for group {group}, as group {owner} has"
             ));
         }
-        if let Some(index) = write_index.filter(|index| index > last_index) {
-            *last_index = index;
+        if let Some(version) = write_version.filter(|version| version > last_version) {
+            *last_version = version;
             if is_superseded {
                 return Err(format!(
                     "writes to slot {slot} for group {group} after it has moved"

@@ -13,7 +13,7 @@ const SEEDS_TO_DETECT_MAX: u64 = 40;
 ///
 /// `is_symptom` selects which failure messages count as detecting the bug. An inconsistent history, for example, is
 /// stronger evidence than a failure to converge.
-fn expect_bug_detected(
+pub fn expect_bug_detected(
     what: &str,
     plan: impl Fn(u64) -> Plan,
     is_symptom: impl Fn(&str) -> bool,

@@ -111,7 +111,7 @@ pub const MOVE_PAUSE_MS_DEFAULT: u64 = 1000;
 
 /// One step of a slot move's export visits this many keys on each shard, or serializes this many bytes: about half a
 /// millisecond of work. The simulator has few keys, so its steps are small.
-pub const MOVE_STEP_KEYS: usize = if cfg!(feature = "sim") { 4 } else { 1024 };
+pub const MOVE_STEP_KEYS: usize = if cfg!(feature = "sim") { 4 } else { 512 };
 pub const MOVE_STEP_BYTES: usize = 256 * 1024;
 
 /// The most pieces of a move that the target has not acknowledged.

@@ -270,6 +270,22 @@ impl SimulatedNode {
         })
     }
 
+    /// The group's last moves that have ended.
+    pub fn ended_moves(&self) -> Vec<Move> {
+        let moves = self.engines.iter().find_map(|engine| {
+            Some(
+                engine
+                    .borrow()
+                    .shard
+                    .as_ref()?
+                    .catalog()
+                    .ended_moves()
+                    .to_vec(),
+            )
+        });
+        moves.unwrap_or_default()
+    }
+
     /// The fatal error of one of the node's cores, if any.
     pub fn fatal_error(&self) -> Option<String> {
         self.fatal_error.borrow().clone()

@@ -287,8 +287,13 @@ impl Groups {
     }
 
     fn submit_internal_command(&self, id: u16, arguments: &[&[u8]]) -> SubmittedCommand {
-        let (mut command, mut request) =
-            (Vec::new(), RemoteRequest::with_durability(Durability::High));
+        let durability = Durability::High;
+        #[cfg(feature = "sim")]
+        let durability = match rt::sim::has_bug(rt::sim::Bug::ImportWithoutFsync) {
+            true if id == crate::command::moves::TAKE_ID => Durability::Low,
+            _ => durability,
+        };
+        let (mut command, mut request) = (Vec::new(), RemoteRequest::with_durability(durability));
         mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, arguments);
         let is_read = by_id(id).is_some_and(|spec| !spec.writes());
         request.push(&command, is_read, Protocol::Resp2);

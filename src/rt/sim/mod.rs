@@ -110,6 +110,16 @@ pub enum Bug {
     RunCancelledPops,
     /// Checkpoints omit the pops that await confirmation.
     CheckpointOmitsUnconfirmedPops,
+    /// The target of a slot move owns the slots before the source has committed its decision.
+    OwnSlotsBeforeDecision,
+    /// A move whose slots were paused and resumed is decided without the last changes before its next pause.
+    DecideOnEarlierPause,
+    /// The target of a move cancels an import that is ready, without asking the source.
+    CancelReadyImport,
+    /// The target of a move acknowledges pieces that are not synced.
+    ImportWithoutFsync,
+    /// The target of a move expires the keys that it is importing.
+    ExpireImportedKeys,
 }
 
 /// All state of one simulation.

@@ -139,7 +139,7 @@ impl Attempt<'_> {
         let mut previous = Duration::MAX;
         for _ in 0..MOVE_CATCH_UP_PASSES_MAX {
             let started = Instant::now();
-            self.send_pass(false).await?;
+            self.send_pass(None).await?;
             self.await_acknowledgements(0, None).await?;
             let (took, limit) = (
                 started.elapsed(),
@@ -221,7 +221,7 @@ impl Attempt<'_> {
             loop {
                 // The rate limit does not hold back changed keys, whose names take memory.
                 if self.export.changed_bytes > MOVE_CHANGED_BYTES_SOFT {
-                    self.send_pass(false).await?;
+                    self.send_pass(None).await?;
                 }
                 let remaining = due.saturating_duration_since(Instant::now());
                 if remaining.is_zero() || self.groups.catalog().move_limits().bytes_per_s != rate {
@@ -251,18 +251,26 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Sends the keys that have changed so far. While the slots are paused, that completes the copy.
-    async fn send_pass(&mut self, is_paused: bool) -> Result<(), Interruption> {
+    /// Sends the keys that have changed so far. While the slots are paused, that completes the copy. Returns false if
+    /// `pause_deadline` passes first.
+    async fn send_pass(&mut self, pause_deadline: Option<Instant>) -> Result<bool, Interruption> {
+        let is_paused = pause_deadline.is_some();
+        #[cfg(feature = "sim")]
+        if is_paused && self.trusts_earlier_pause() {
+            return Ok(true);
+        }
         self.send_step("pass", is_paused).await?;
         while self.export.pass_keys > 0 {
-            // A paused pass does not wait for the target, so that a silent one cannot prolong the pause.
-            if !is_paused {
-                self.await_acknowledgements(MOVE_PIECES_IN_FLIGHT_MAX - 1, None)
-                    .await?;
+            if pause_deadline.is_some_and(|deadline| Instant::now() > deadline)
+                || !self
+                    .await_acknowledgements(MOVE_PIECES_IN_FLIGHT_MAX - 1, pause_deadline)
+                    .await?
+            {
+                return Ok(false);
             }
             self.send_step("continue", is_paused).await?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Returns `None`, with the slots resumed, if the target is not ready within `limit`.
@@ -277,8 +285,9 @@ impl Attempt<'_> {
             .filter(|one| one.attempt == self.id && one.phase == MovePhase::Paused);
         let paused = paused.ok_or(Interruption::Restart("the move was aborted".into()))?;
         rt::failpoint("move-paused");
-        self.send_pass(true).await?;
-        if !self.await_acknowledgements(0, Some(deadline)).await? {
+        if !self.send_pass(Some(deadline)).await?
+            || !self.await_acknowledgements(0, Some(deadline)).await?
+        {
             groups.run_move_step("resume", &[&self.id]).await?;
             return Ok(None);
         }
@@ -288,6 +297,12 @@ impl Attempt<'_> {
             .filter(|import| import.is_ready && import.piece_count == self.piece_count);
         let ready = ready.ok_or(Interruption::Restart("the target is not ready".into()))?;
         rt::failpoint("move-ready");
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::OwnSlotsBeforeDecision) {
+            let epoch = groups.catalog().slot_owners().next_epoch(&paused.slots);
+            let own = Request::step("own", &[&self.id, &ready.piece_count, &epoch]);
+            groups.call_leader(paused.target, &own).await?;
+        }
         Ok(Some(
             groups
                 .run_move_step("decide", &[ready, &paused.paused_version, &self.bytes])
@@ -313,6 +328,8 @@ impl Attempt<'_> {
         (self.export, self.bytes) = (export, self.bytes + bytes as u64);
         self.publish_progress();
         let is_last = is_paused && export.pass_keys == 0;
+        #[cfg(feature = "sim")]
+        let is_last = is_last || self.trusts_earlier_pause();
         if bytes > 0 || is_last {
             self.piece_count += 1;
             let head = [attempt, self.piece_count.to_string(), is_last.to_string()]
@@ -327,6 +344,12 @@ impl Attempt<'_> {
             });
         }
         Ok(bytes)
+    }
+
+    #[cfg(feature = "sim")]
+    fn trusts_earlier_pause(&self) -> bool {
+        let is_ready = self.import.as_ref().is_some_and(|import| import.is_ready);
+        is_ready && rt::sim::has_bug(rt::sim::Bug::DecideOnEarlierPause)
     }
 
     fn publish_progress(&self) {

@@ -160,6 +160,9 @@ impl Groups {
                 .outgoing
                 .is_some_and(|outgoing| outgoing.attempt == import.attempt);
         }
+        #[cfg(feature = "sim")]
+        let is_live =
+            is_live && !(import.is_ready && rt::sim::has_bug(rt::sim::Bug::CancelReadyImport));
         if !is_live {
             self.run_move_step("cancel", &[&import.attempt]).await?;
         }
