@@ -7,7 +7,10 @@ use std::sync::Once;
 use quorate::{Consistency, Node, Reply, State};
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{Server, TestClient, Value, bulk, eventually, field, free_port, integer, ok};
+use crate::groups::serves_all_slots;
+use crate::kit::{
+    Server, TestClient, Value, bulk, eventually, field, format_reply, free_port, integer, ok,
+};
 
 /// A custom type for the tests: a list of strings.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
@@ -66,11 +69,35 @@ fn register_notes() {
     any.at_least(1).register().unwrap();
 }
 
+/// A faulty custom type, whose value changes whenever it is loaded.
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[serde(from = "u64")]
+struct Drifting(u64);
+
+impl From<u64> for Drifting {
+    fn from(stored: u64) -> Drifting {
+        Drifting(stored + 1)
+    }
+}
+
+impl State for Drifting {
+    const NAME: &'static str = "drifting";
+
+    fn memory(&self) -> usize {
+        size_of::<Self>()
+    }
+}
+
 /// Registers the custom commands. Must be called before the process starts its first node.
 pub fn register_custom_commands() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         register_notes();
+        Drifting::register().unwrap();
+        let drift = quorate::Command::write("drift", |replica, args| {
+            replica.change(args[1], |value: &mut Drifting| Reply::Int(value.0 as i64))
+        });
+        drift.args(1).keys(1, 1).register().unwrap();
         let take = quorate::Command::write("take", |replica, args| {
             let [_, from, to] = args else {
                 unreachable!("the command is registered with two arguments")
@@ -191,6 +218,64 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
     eventually("the server becomes the leader", || !node.is_leader());
     assert!(node.execute(["SET", "a", "3"]).wait().unwrap().is_ok());
     assert_eq!(client.run("GET a"), bulk("3"));
+}
+
+#[test]
+fn custom_values_move_between_groups_and_a_copy_that_differs_is_kept() {
+    register_custom_commands();
+    let members = [(); 2].map(|()| (tempfile::tempdir().unwrap(), free_port(), free_port()));
+    let addresses = members
+        .each_ref()
+        .map(|(_, port, peer_port)| format!("127.0.0.1:{port}@{peer_port}"));
+    let nodes = [0, 1].map(|at| {
+        let builder = Node::builder()
+            .dir(members[at].0.path())
+            .address(&addresses[at])
+            .port(members[at].1);
+        builder
+            .peers(addresses.clone())
+            .setting("groups", "2")
+            .start()
+            .unwrap()
+    });
+    nodes.iter().for_each(|node| node.ready().wait().unwrap());
+    let mut clients = members
+        .each_ref()
+        .map(|(_, port, _)| TestClient::connect(*port));
+    for client in &mut clients {
+        eventually("both groups serve", || {
+            serves_all_slots(&format_reply(&client.run("CLUSTER INFO")))
+        });
+    }
+    let await_phase = |client: &mut TestClient, id: i64, phase: &str| {
+        eventually(phase, || {
+            format_reply(&client.run(&format!("RAFT MOVE STATUS {id}")))
+                .contains(&format!("phase {phase}"))
+        });
+    };
+    let [client, other] = &mut clients;
+    assert_eq!(client.run("NOTE {b}notes first"), integer(1));
+    let id = client.run("RAFT MOVE 3300 3300 TO 8192").int();
+    await_phase(client, id, "done");
+    assert_eq!(
+        client.run("NOTES {b}notes"),
+        Value::Array(vec![bulk("first")])
+    );
+
+    assert_eq!(client.run("DRIFT bar"), integer(0));
+    let id = client.run("RAFT MOVE 5061 5061 TO 8192").int();
+    await_phase(client, id, "diverged");
+    assert_eq!(client.run("DBSIZE").int() + other.run("DBSIZE").int(), 3);
+    assert!(
+        client
+            .run("RAFT MOVE 0 0 TO 8192")
+            .is_error("ERR group 0 is busy")
+    );
+    assert_eq!(client.run(&format!("RAFT MOVE DISCARD {id}")), ok());
+    await_phase(client, id, "done");
+    eventually("the source drops its copy", || {
+        client.run("DBSIZE").int() + other.run("DBSIZE").int() == 2
+    });
 }
 
 /// A command run through the embedding API has no client session, but must still wait while the other cores count their

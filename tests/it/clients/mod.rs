@@ -19,7 +19,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::kit::{Cluster, Server, for_each_core_count};
 
-fn repository_root() -> &'static Path {
+pub fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 

@@ -1,6 +1,7 @@
 // ioredis and node-redis at their defaults count with WITH ONCE on the node at argv[2], while that node is killed and
 // restarted. On the line "progress", says "running" once every writer has had two more acknowledgements. On "stop",
-// compares the counters with the acknowledgements.
+// compares the counters with the acknowledgements. With --cluster, ioredis is a cluster client, with counters in many
+// slots.
 
 const assert = require('node:assert/strict');
 const { createInterface } = require('node:readline');
@@ -29,6 +30,15 @@ function ioredis() {
       return reply[0];
     },
   };
+  return { name: 'ioredis', ways, get: (key) => client.get(key) };
+}
+
+// ioredis finds no keys in a command that it does not know, so it reaches their group by MOVED.
+function ioredisCluster() {
+  const client = new Redis.Cluster([{ host, port }], { slotsRefreshTimeout: 30_000, enableReadyCheck: false });
+  client.on('error', () => {});
+  const command = (key, once) => client.call(...once, 'INCR', key);
+  const ways = Object.fromEntries(Array.from({ length: 8 }, (_, number) => [number, command]));
   return { name: 'ioredis', ways, get: (key) => client.get(key) };
 }
 
@@ -67,7 +77,8 @@ async function write(client, way, writer) {
 }
 
 async function main() {
-  const writers = [ioredis(), await nodeRedis()].flatMap((client) =>
+  const clients = process.argv.includes('--cluster') ? [ioredisCluster()] : [ioredis(), await nodeRedis()];
+  const writers = clients.flatMap((client) =>
     Object.keys(client.ways).map((way) => {
       const writer = { acknowledged: 0 };
       writer.done = write(client, way, writer).catch(fail);

@@ -1,9 +1,10 @@
 """redis-py at its defaults counts with WITH ONCE on the node at argv[1], while that node is killed and restarted.
 
 On the line "progress", it says "running" once every writer has had two more acknowledgements. On "stop", it compares
-the counters with the acknowledgements.
+the counters with the acknowledgements. With --cluster it is a cluster client, with counters in many slots.
 """
 
+import contextlib
 import os
 import sys
 import threading
@@ -11,11 +12,17 @@ import time
 import traceback
 
 import redis
-from redis.exceptions import ClusterDownError, ExecAbortError, TryAgainError
+from redis.exceptions import ClusterDownError, ClusterError, ExecAbortError, RedisClusterException, TryAgainError
 
 HOST, PORT = sys.argv[1].split(":")
 RETRYABLE = ("UNCERTAIN", "CLUSTERDOWN", "NOREPLICAS")
-client = redis.Redis(host=HOST, port=int(PORT))
+IS_CLUSTER = "--cluster" in sys.argv
+OUTAGES = (redis.ConnectionError, redis.TimeoutError, ClusterDownError, ExecAbortError, TryAgainError)
+if IS_CLUSTER:
+    OUTAGES += (ClusterError, RedisClusterException)
+client = (redis.RedisCluster if IS_CLUSTER else redis.Redis)(host=HOST, port=int(PORT))
+# After a connection error, RedisCluster closes the connections that other threads are using.
+exclusive = threading.Lock() if IS_CLUSTER else contextlib.nullcontext()
 stopping = threading.Event()
 
 
@@ -32,8 +39,9 @@ def transaction(key, once):
 def until_known(attempt, *args):
     while True:
         try:
-            return attempt(*args)
-        except (redis.ConnectionError, redis.TimeoutError, ClusterDownError, ExecAbortError, TryAgainError):
+            with exclusive:
+                return attempt(*args)
+        except OUTAGES:
             pass
         except redis.ResponseError as error:
             if not any(code in str(error) for code in RETRYABLE):
@@ -54,6 +62,8 @@ def write(way, key):
 
 
 ways = {f"redis-py:{way.__name__}": way for way in (command, transaction)}
+if IS_CLUSTER:
+    ways = {f"redis-py:{number}": command for number in range(8)}
 acknowledged = dict.fromkeys(ways, 0)
 writers = [threading.Thread(target=write, args=(way, key), daemon=True) for key, way in ways.items()]
 for writer in writers:

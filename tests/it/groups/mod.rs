@@ -6,7 +6,9 @@
 //! - `splits`: `RAFT SPLIT` under load and with killed nodes, and when it is refused.
 //! - `split_checks`: when a split needs `FORCE`.
 //! - `unowned`: how a group drops the keys that belong to the other group after a split.
-//! - `moves`: `RAFT MOVE`, `RAFT RETIRE` and `quorate rebalance`.
+//! - `moves`: `RAFT MOVE` under load, with crashes, and when it is refused.
+//! - `move_clients`: blocked clients, `WATCH`, tracking, unconfirmed pops and backups across a move.
+//! - `scaling`: from one group to three and back, with `quorate rebalance` and `RAFT RETIRE`.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
@@ -21,9 +23,11 @@ mod commands;
 mod disasters;
 mod failover;
 mod generations;
+mod move_clients;
 pub mod moves;
 mod outages;
 mod pops;
+mod scaling;
 mod split_checks;
 mod splits;
 mod unowned;

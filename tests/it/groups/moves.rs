@@ -1,19 +1,19 @@
-//! `RAFT MOVE`, `RAFT RETIRE` and `quorate rebalance`: under load, with crashes, and when they are refused.
+//! `RAFT MOVE` under load, with crashes, and when it is refused.
 
 use super::splits::run_under_write_load;
 use super::{
-    await_groups, await_reply, back_up, bootstrap_groups, dbsize, expect_exit, expect_replies,
-    group_nodes, restore, run_tool, split_off,
+    await_groups, await_reply, back_up, bootstrap_groups, dbsize, expect_replies, group_nodes,
+    restore,
 };
-use crate::kit::{Cluster, Connection, NodeExit, eventually, format_reply, program};
+use crate::kit::{Cluster, Connection, eventually, format_reply, program};
 
 /// Starts groups 0 and 8192. Returns a node of each.
-fn two_groups(cluster: &mut Cluster) -> [usize; 2] {
+pub fn two_groups(cluster: &mut Cluster) -> [usize; 2] {
     bootstrap_groups(cluster, 2, |node| format!("zone{node}"));
     [0, 8192].map(|group| group_nodes(cluster, group)[0])
 }
 
-fn fill(connection: &mut Connection, count: usize) {
+pub fn fill(connection: &mut Connection, count: usize) {
     let value = "v".repeat(200);
     let lines: Vec<String> = (0..count)
         .map(|number| format!("SET key:{number} {value}"))
@@ -34,13 +34,13 @@ fn key_count(cluster: &Cluster) -> i64 {
         .sum()
 }
 
-fn start_move(cluster: &Cluster, node: usize, arguments: &str) -> i64 {
+pub fn start_move(cluster: &Cluster, node: usize, arguments: &str) -> i64 {
     let reply = cluster.connect(node).run(&format!("RAFT MOVE {arguments}"));
     assert!(!reply.is_error(""), "{arguments}: {reply:?}");
     reply.int()
 }
 
-fn await_phase(cluster: &Cluster, node: usize, id: i64, phase: &str) {
+pub fn await_phase(cluster: &Cluster, node: usize, id: i64, phase: &str) {
     eventually(&format!("move {id} is {phase}"), || {
         let status = cluster.try_run(node, &format!("RAFT MOVE STATUS {id}"));
         let status = status.as_ref().map(format_reply).unwrap_or_default();
@@ -55,15 +55,6 @@ fn await_phase(cluster: &Cluster, node: usize, id: i64, phase: &str) {
 
 pub fn move_slots(cluster: &Cluster, node: usize, arguments: &str) {
     await_phase(cluster, node, start_move(cluster, node, arguments), "done");
-}
-
-fn rebalance(cluster: &Cluster, options: &str) -> NodeExit {
-    let line = format!("rebalance {} {options}", cluster.address(0));
-    run_tool(
-        cluster,
-        program(),
-        &line.split_whitespace().collect::<Vec<_>>(),
-    )
 }
 
 #[test]
@@ -97,20 +88,9 @@ fn everything_about_a_key_moves_and_survives_a_restart() {
     ]
     .map(String::from);
     let before = connection.pipeline(&reads).unwrap();
-    let mut watcher = cluster.connect(high);
-    expect_replies(&mut watcher, &[("WATCH {b}set", "OK")]);
-    expect_replies(
-        &mut connection,
-        &[("SADD {b}set 8", ":1"), ("SREM {b}set 8", ":1")],
-    );
 
     move_slots(&cluster, high, "3000 3999 TO 8192");
     assert_eq!(connection.pipeline(&reads).unwrap(), before);
-    expect_replies(
-        &mut watcher,
-        &[("MULTI", "OK"), ("SADD {b}set 9", "QUEUED")],
-    );
-    assert!(!format_reply(&watcher.run("EXEC")).starts_with("[:"));
     await_groups(&cluster, 2);
     assert_eq!(key_count(&cluster), 5006);
     assert_eq!(
@@ -233,98 +213,17 @@ fn a_move_completes_after_a_crash_at_each_step() {
 }
 
 #[test]
-fn one_group_becomes_three_and_then_one_again_under_kills() {
-    let mut cluster = Cluster::on_loopback(7, 1, &[]);
-    cluster.bootstrap(3);
-    fill(&mut cluster.connect(0), 5000);
-    split_off(&mut cluster, 3..6, 14_000);
-    split_off(&mut cluster, 6..7, 13_000);
-    run_under_write_load(&mut cluster, |cluster, load| {
-        expect_exit(
-            &rebalance(cluster, ""),
-            0,
-            &["from group 0 to group 13000", "Add --yes"],
-        );
-        expect_exit(&rebalance(cluster, "--yes"), 0, &["Done."]);
-        for (slots, victims) in [
-            ("0 2000 TO 14000", [1, 3]),
-            ("14000 15000 TO 0", [2, 4]),
-            ("500 1000 TO 13000", [0, 5]),
-        ] {
-            let id = start_move(cluster, 6, slots);
-            victims.iter().for_each(|node| cluster.kill(*node));
-            await_phase(cluster, 6, id, "done");
-            victims.iter().for_each(|node| cluster.start(*node, &[]));
-            await_groups(cluster, 3);
-            load.await_more_writes();
-        }
-        expect_exit(
-            &rebalance(cluster, "--drain 7"),
-            1,
-            &["the cluster has no group 7"],
-        );
-        expect_exit(
-            &rebalance(cluster, "--drain 14000 --yes"),
-            0,
-            &["RAFT RETIRE 14000"],
-        );
-    });
-    await_reply(&cluster, 0, "RAFT RETIRE 14000", "OK");
-    for _ in 0..2 {
-        expect_exit(
-            &rebalance(&cluster, "--drain 13000 --yes"),
-            0,
-            &["RAFT RETIRE 13000"],
-        );
+fn a_node_that_has_just_restarted_starts_a_move() {
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let [low, high] = two_groups(&mut cluster);
+    for slot in 0..4 {
+        cluster.kill(high);
+        cluster.start(high, &[]);
+        let id = cluster.poll_until_some("the move starts", |cluster| {
+            let reply = cluster.try_run(high, &format!("RAFT MOVE {slot} {slot} TO 8192"))?;
+            assert!(!reply.is_error("ERR"), "{reply:?}");
+            (!reply.is_error("")).then(|| reply.int())
+        });
+        await_phase(&cluster, low, id, "done");
     }
-    await_reply(&cluster, 0, "RAFT RETIRE 13000", "OK");
-    cluster.kill(1);
-    cluster.start(1, &[]);
-    for node in 0..3 {
-        await_reply(
-            &cluster,
-            node,
-            &format!("MSETNX {{a}}{node} 1 {{b}}{node} 2"),
-            ":1",
-        );
-        let mut connection = cluster.connect(node);
-        assert_eq!(connection.run("KEYS key:*").elements().len(), 5000);
-        expect_replies(
-            &mut connection,
-            &[("SELECT 3", "OK"), ("SET a 1", "OK"), ("RENAME a b", "OK")],
-        );
-    }
-    expect_exit(&rebalance(&cluster, "--drain 0"), 1, &["the only group"]);
-}
-
-#[test]
-fn slots_that_move_away_and_back_get_a_new_scheduled_backup() {
-    let backups = tempfile::tempdir().unwrap();
-    let folder = backups.path();
-    let mut cluster = Cluster::on_loopback(2, 1, &["--backup-dir", folder.to_str().unwrap()]);
-    let [low, _] = two_groups(&mut cluster);
-    let await_backups = |slots: &str, count: usize| {
-        eventually(&format!("{count} backups of slots {slots}"), || {
-            let files = std::fs::read_dir(folder.join(format!("slots-{slots}")))
-                .into_iter()
-                .flatten()
-                .flatten();
-            files
-                .filter(|file| file.file_name().to_string_lossy().ends_with(".rdb"))
-                .count()
-                >= count
-        })
-    };
-    await_backups("0-8191", 1);
-    await_backups("8192-16383", 1);
-    move_slots(&cluster, low, "3000 8191 TO 8192");
-    await_backups("3000-16383", 1);
-    expect_replies(&mut cluster.connect(low), &[("SET {b}late 1", "OK")]);
-    move_slots(&cluster, low, "3000 8191 TO 0");
-    await_backups("0-8191", 2);
-    await_backups("8192-16383", 2);
-    let mut restored = Cluster::on_loopback(1, 1, &[]);
-    restore(&restored, 0, folder, &[]);
-    restored.start(0, &[]);
-    await_reply(&restored, 0, "GET {b}late", "1");
 }

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use super::changes::EventStream;
 use super::{HttpClient, HttpResponse};
 use crate::clients::split::{await_groups, split_group};
-use crate::kit::{Cluster, command, eventually, free_port, ok};
+use crate::groups::moves::{await_phase, fill, start_move};
+use crate::groups::{await_reply, expect_exit, run_tool};
+use crate::kit::{Cluster, command, eventually, free_port, ok, program};
 
 /// The offset that the new group's change feed (`/v1/changes`) adds to log indexes, so that its event ids differ from
 /// the old group's.
@@ -255,4 +257,44 @@ fn the_change_feed_shows_a_split_while_clients_are_blocked() {
     let split_id = expect_change(&mut old, "split:8192", None);
     assert_eq!(expect_change(&mut new, "split:8192", None), split_id);
     assert!(expect_change(&mut new, "group:8192", None) > NEW_GROUP_EVENT_ID_OFFSET + split_id);
+}
+
+#[test]
+fn a_move_shows_in_status_metrics_and_both_change_feeds_and_outdates_etags() {
+    let pair = NodePair::new([2, 1]);
+    let (cluster, client) = (&pair.cluster, &pair.clients[0]);
+    split_group(cluster, 1);
+    fill(&mut cluster.connect(0), 5000);
+    let created = client.request_with_body("PUT /v1/keys/bar", b"one");
+    let [mut source, mut target] = [0, 1].map(|node| pair.open_feed(node, 0));
+    await_reply(cluster, 0, "CONFIG SET slot-move-rate 1000", "OK");
+    let id = start_move(cluster, 1, "0 6000 TO 8192");
+    for node in 0..2 {
+        eventually("the metrics show the move", || {
+            let metrics = pair.clients[node].request("GET /metrics").text();
+            metrics.contains("quorate_cluster_moves 1\n")
+                && metrics
+                    .contains("quorate_move_bytes{source=\"0\",target=\"8192\",phase=\"copying\"}")
+        });
+    }
+    let status = run_tool(cluster, program(), &["status", &cluster.address(1)]);
+    expect_exit(
+        &status,
+        0,
+        &[&format!("{id}, slots 0-6000 to group 8192: copying")],
+    );
+    await_reply(cluster, 0, "CONFIG SET slot-move-rate 0", "OK");
+    await_phase(cluster, 0, id, "done");
+
+    let put = client.with_header("If-Match", created.header("etag"));
+    assert_eq!(
+        put.request_with_body("PUT /v1/keys/bar", b"two").status,
+        412
+    );
+    pair.set_key("bar");
+    expect_change(&mut source, "moved-out:0-6000:8192", None);
+    expect_change(&mut target, "moved-in:0-6000", None);
+    expect_change(&mut target, "set", Some("bar"));
+    let status = run_tool(cluster, program(), &["status", &cluster.address(1)]);
+    expect_exit(&status, 0, &["0-6000", "6001-8191"]);
 }
