@@ -9,6 +9,7 @@
 //! blocked client must be registered on its own node's shards; and the reads of clients with `CLIENT TRACKING`, because
 //! this node would not see the changes that invalidate them.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,9 +22,9 @@ use crate::shard::{BatchOrigin, Caller};
 
 use super::call_id::CallId;
 use super::output::{Outgoing, Output};
-use super::queue::BatchQueue;
+use super::queue::{Batch, BatchQueue};
 use super::remote::{Outcome, RemoteReplies, RemoteRequest};
-use super::sender::{Call, CallItem, ItemResult, Sender};
+use super::sender::{Call, CallItem, ItemResult, Sender, connection};
 
 /// A call that is ready to be sent. [`Proxy::request`] returns its commands.
 pub struct ProxyCall {
@@ -105,8 +106,21 @@ impl Proxy {
     ) -> Option<u64> {
         assert!(self.is_idle(), "only one proxy call may be in flight");
         let mut call = Call::new(leader);
-        // Batches that were already proposed or forwarded must complete first.
-        for batch in queue.iter_mut().take_while(|batch| batch.is_unsent()) {
+        // Batches that were already proposed or forwarded must complete first. An earlier read of one of their
+        // connections stays with them, because the leader would run it after their writes.
+        let sent = queue.iter_mut().filter(|batch| !batch.is_unsent());
+        let writers: HashSet<_> = sent
+            .flat_map(|batch| batch.origin.callers.iter().map(connection))
+            .collect();
+        let may_proxy = |batch: &&mut Batch| {
+            batch.is_unsent()
+                && !batch
+                    .origin
+                    .callers
+                    .iter()
+                    .any(|caller| writers.contains(&connection(caller)))
+        };
+        for batch in queue.iter_mut().take_while(may_proxy) {
             let proxied = ProxiedBatch {
                 number: batch.number,
                 writes: batch.commands_as_shared_bytes(),

@@ -51,9 +51,9 @@ pub enum ItemResult<'a> {
 }
 
 /// Identifies a client connection by its core and its id on that core.
-type ConnectionId = (usize, u64);
+pub(super) type ConnectionId = (usize, u64);
 
-fn connection(caller: &Caller) -> ConnectionId {
+pub(super) fn connection(caller: &Caller) -> ConnectionId {
     (caller.origin(), caller.client)
 }
 

@@ -493,6 +493,28 @@ fn proxy_call_to_a_deposed_leader_is_abandoned_early_and_unblocks_the_queue() {
 }
 
 #[test]
+fn read_is_not_proxied_after_a_later_write_of_its_connection_was_forwarded() {
+    for (writer, is_proxied) in [(1, false), (2, true)] {
+        let mut state = SequencerState::without_pipelining(7);
+        state.set_raft_status(RaftStatus {
+            term: 1,
+            role: RaftRole::Follower { leader: 9 },
+        });
+        let mut read = set_blpop_get_batch(1);
+        read.commands.clear();
+        read.local.callers.retain(|caller| caller.is_read);
+        state.submit(read, 0);
+        state.submit(set_blpop_get_batch(writer), 0);
+        state.prepare_call_to_leader(0);
+        assert!(state.take_forward_call().is_some());
+
+        state.degraded_reason = Some(Unavailable::Loading);
+        state.prepare_call_to_leader(1);
+        assert_eq!(state.proxy.take_call().is_some(), is_proxied);
+    }
+}
+
+#[test]
 fn read_after_a_proxied_write_waits_for_a_later_read_index() {
     let at = |index| Position {
         term: 1,
