@@ -95,6 +95,12 @@ pub fn start(driver: &Rc<SplitDriver>) {
     driver.spawn(run_operator(driver.clone()));
     driver.spawn(watch_stages(driver.clone()));
     driver.spawn(write_expiring_keys(driver.clone()));
+    if let Some(MoveAmbush(MoveStage::Paused, _)) = driver.cluster.setup.move_ambush {
+        // So that keys change between the last pass and the next pause.
+        for machine in driver.cluster.data_machines() {
+            driver.spawn_pipelines(machine.number, u64::MAX, 30);
+        }
+    }
 }
 
 /// Sets keys with short TTLs, and persists some of them. Those must stay, whichever group has a copy with the TTL.
@@ -497,12 +503,12 @@ fn checkers_detect_a_target_that_gives_up_when_it_is_ready() {
 fn checkers_detect_a_target_that_does_not_sync_its_import() {
     let ambush = (
         SplitFault::Crash,
-        MoveAmbush(MoveStage::Ready, Victims::OwnGroup),
+        MoveAmbush(MoveStage::Decided, Victims::OtherGroups),
     );
     expect_move_bug_detected(
         Bug::ImportWithoutFsync,
         Some(ambush),
-        &["disagree on its decision"],
+        &["acknowledged an unsynced entry"],
     );
 }
 

@@ -5,6 +5,7 @@ the counters with the acknowledgements. With --cluster it is a cluster client, w
 """
 
 import contextlib
+import itertools
 import os
 import sys
 import threading
@@ -37,9 +38,12 @@ def transaction(key, once):
 
 
 def until_known(attempt, *args):
-    while True:
+    for retries in itertools.count():
         try:
             with exclusive:
+                if IS_CLUSTER and retries:
+                    # It asks its default node for the keys of WITH, and does not replace that node when it is down.
+                    client.nodes_manager.initialize()
                 return attempt(*args)
         except OUTAGES:
             pass
