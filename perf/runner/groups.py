@@ -2,6 +2,8 @@
 
 split: the longest wait of clients on all six nodes while three become six. drop: how long the groups then take to
 drop each other's keys, and the latency at the old leader meanwhile; the target is a p99 within twice the calm one.
+move: a slot move under load, against Valkey's atomic migration; the targets are a pause of at most 50 ms, other
+clients' p99 within twice the calm one, a copy as fast as Valkey's, and at most 64 MB more at the source.
 forward: the latency of a command at a node of another group, with delayed links. cpu: a leader's CPU per request with
 one group and with four. traffic: bytes between idle groups, read with `ss`.
 """
@@ -19,7 +21,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from . import distance, harness, resp
+from . import distance, harness, moves, resp
 from .distance import CPUS
 from .harness import RANDOM, Server
 
@@ -42,20 +44,20 @@ def await_groups(nodes: list[Server], count: int) -> None:
 
 
 def partitioned(stack: ExitStack, binary: Path, count: int, cpus: str,
-                reached_at: Callable[[int], int] = lambda port: port) -> list[list[Server]]:
+                reached_at: Callable[[int], int] = lambda port: port, size: int = 3) -> list[list[Server]]:
     """The groups in the order of their slots, each with its leader first. Peers connect to `reached_at(peer port)`."""
     if count == 1:
         return [harness.cluster(stack, binary, OPTIONS, cpus, reached_at)]
-    free = harness.ports(6 * count)
+    free = harness.ports(2 * size * count)
     ports = dict(zip(free[::2], free[1::2]))  # noqa: B905
     members = {port: f"127.0.0.1:{port}@{reached_at(peer_port)}" for port, peer_port in ports.items()}
-    common = [*OPTIONS, "--cluster-peers", ",".join(members.values()), "--expect", 3 * count, "--groups", count]
+    common = [*OPTIONS, "--cluster-peers", ",".join(members.values()), "--expect", size * count, "--groups", count]
     nodes = [harness.launch(stack, binary, port, [*common, "--peer-port", peer, "--announce-address", members[port]],
                             cpus) for port, peer in ports.items()]
     await_groups(nodes, count)
     nodes.sort(key=lambda node: node.info("raft")["raft_role"] != "leader")
     nodes.sort(key=lambda node: int(node.info("cluster")["cluster_group"]))
-    return [nodes[at:at + 3] for at in range(0, len(nodes), 3)]
+    return [nodes[at:at + size] for at in range(0, len(nodes), size)]
 
 
 def longest_wait_s(port: int, done: threading.Event) -> float:
@@ -231,7 +233,11 @@ def traffic(options: argparse.Namespace) -> None:
             harness.row(count, round(rates[False]), round(rates[True]), cpu_us / IDLE_S / 1e4)
 
 
-PARTS = {"split": split, "drop": drop, "forward": forward, "cpu": cpu, "traffic": traffic}
+def move(options: argparse.Namespace) -> None:
+    moves.run(options, lambda stack, size: partitioned(stack, options.quorate, 2, CPUS, size=size))
+
+
+PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic}
 
 
 def main(argv: list[str]) -> int:
@@ -240,6 +246,9 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--splits", type=int, default=30)
     parser.add_argument("--keys", type=int, default=100_000, help="loaded before each split")
     parser.add_argument("--drop-keys", type=int, default=2_000_000, help="loaded before each drop")
+    parser.add_argument("--move-keys", type=int, default=2_000_000, help="in the slots that move")
+    parser.add_argument("--move-copies", type=int, nargs="+", default=[1, 3], help="nodes per group")
+    parser.add_argument("--move-rate", default="10mb", help="the slot-move-rate of the limited runs")
     options = parser.parse_args(argv)
     for part in options.parts:
         PARTS[part](options)
