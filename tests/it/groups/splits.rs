@@ -452,10 +452,13 @@ fn a_stalled_leader_does_not_disturb_the_group_that_it_has_left() {
     );
     await_groups(&cluster, 2);
     let term = cluster.raft_number(staying, "raft_term");
-    // The first stalls give the new leader time to connect its heartbeat thread.
-    for node in leaving.repeat(2) {
-        assert_eq!(cluster.connect(node).run("DEBUG SLEEP 0.7"), ok());
-    }
+    let leader = cluster.poll_until_some("the new group has a leader", |cluster| {
+        let is_leader = |node: &usize| cluster.raft_field(*node, "raft_role") == "leader";
+        leaving.into_iter().find(is_leader)
+    });
+    // The leader needs a moment to connect its heartbeat thread.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(cluster.connect(leader).run("DEBUG SLEEP 1"), ok());
     assert_eq!(cluster.connect(staying).run("SET {b}key 1"), ok());
     assert_eq!(cluster.raft_number(staying, "raft_term"), term);
 }
