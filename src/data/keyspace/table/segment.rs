@@ -31,6 +31,9 @@ pub struct Segment {
     len: u32,
     /// The number of leading scan position bits that all entries of this segment share.
     pub depth: u8,
+    /// The last rebuild needed more buckets than planned, because the entries crowd into part of the range. Removing
+    /// keys in scan order does that.
+    is_clustered: bool,
 }
 
 /// A bucket index and a slot index within the bucket.
@@ -42,6 +45,7 @@ impl Segment {
             buckets: Buckets::new(buckets),
             len: 0,
             depth,
+            is_clustered: false,
         }
     }
 
@@ -56,6 +60,7 @@ impl Segment {
         hash_each_entry(entries, hasher, |hash, entry| {
             segment.insert_or_grow(hash, entry, hasher)
         });
+        segment.is_clustered = segment.buckets.len() > buckets;
         segment
     }
 
@@ -196,14 +201,17 @@ impl Segment {
         *self = Segment::from_entries(self.depth, buckets, self.take_all(), hasher);
     }
 
-    /// Whether the segment is under a quarter full and above its minimum size.
+    /// Whether the segment is under a quarter full and above its minimum size. A clustered one waits until its entries
+    /// fit into a single probe sequence; until then, each removal would rebuild it in vain.
     pub fn should_shrink(&self) -> bool {
         let least = if self.depth == 0 {
             1
         } else {
             BUCKETS_AFTER_SPLIT
         };
-        self.buckets.len() > least && self.len() < self.buckets.len() * BUCKET_SLOTS / 4
+        self.buckets.len() > least
+            && self.len() < self.buckets.len() * BUCKET_SLOTS / 4
+            && (!self.is_clustered || self.len() <= PROBES_MAX * BUCKET_SLOTS)
     }
 
     /// Rehashes into the next smaller size. O(entries).
@@ -321,6 +329,8 @@ pub fn hash_each_entry(
     hasher: &KeyHasher,
     mut visit: impl FnMut(Hash64, Entry),
 ) {
+    #[cfg(test)]
+    super::tests::REHASHED_ENTRIES.with(|count| count.set(count.get() + entries.len()));
     let prefetch = |entry: &Entry| entry.view().prefetch();
     entries.iter().take(PREFETCH_DISTANCE).for_each(prefetch);
     let mut entries = entries.into_iter();

@@ -1,8 +1,13 @@
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 
 use crate::data::keyspace::EntryMeta;
 
 use super::*;
+
+thread_local! {
+    pub static REHASHED_ENTRIES: Cell<usize> = const { Cell::new(0) };
+}
 
 fn entry(key: &str) -> Entry {
     Entry::from_string(key.as_bytes(), key.as_bytes(), EntryMeta::default())
@@ -44,6 +49,31 @@ fn table_matches_a_model_while_growing_and_shrinking() {
     assert_eq!(table.iter().count(), model.len());
     assert!(!table.free_segments.is_empty(), "no segments were merged");
     check_memory_accounting(&table);
+}
+
+/// As in a slot move, or a client's loop of `SCAN` and `DEL`. The sizes leave segments at different loads.
+#[test]
+fn moving_keys_in_scan_order_rehashes_each_only_a_few_times() {
+    for count in [24_000, 31_000] {
+        let (mut source, mut target) = (Table::new(7), Table::new(7));
+        (0..count).for_each(|n| insert(&mut source, &format!("key:{n}")));
+        REHASHED_ENTRIES.set(0);
+        let mut cursor = 0;
+        while !source.is_empty() {
+            let mut keys = Vec::new();
+            cursor = source.scan(cursor, 100, |entry| keys.push(entry.key().to_vec()));
+            for key in keys {
+                let hash = source.hash(&key);
+                target.insert_new(hash, source.remove(hash, &key).unwrap());
+            }
+        }
+        let per_key = REHASHED_ENTRIES.get() / count;
+        assert!(per_key <= 10, "{count} keys: {per_key} rehashes each");
+        assert_eq!(target.iter().count(), count);
+        assert!(source.bucket_bytes <= 16 * 1024, "{}", source.bucket_bytes);
+        check_memory_accounting(&source);
+        check_memory_accounting(&target);
+    }
 }
 
 /// The last case is a table that has shrunk from a much larger size.
