@@ -96,6 +96,14 @@ impl Keyspace {
         digest
     }
 
+    /// The shortest prefix with which any range covers at most four hash table segments of a database. O(databases).
+    ///
+    /// The size of one range says nothing about the next if keys arrive or leave in scan order, as in a slot move.
+    pub fn range_prefix_bits_min(&self) -> u8 {
+        let depths = self.databases().map(|database| database.table().depth());
+        depths.max().unwrap_or(0).saturating_sub(2)
+    }
+
     /// Visits each entry in the range, including expired ones, with its database number. O(entries in the range + one
     /// hash table segment per database).
     pub fn for_each_in_range(
@@ -232,6 +240,27 @@ mod tests {
             .zip(&after)
             .filter(|(range, other)| range != other);
         assert_eq!(changed.count(), 1);
+    }
+
+    #[test]
+    fn minimum_prefix_bounds_each_range_when_keys_crowd_into_few_scan_positions() {
+        let mut keyspace = Keyspace::new(7);
+        assert_eq!(keyspace.range_prefix_bits_min(), 0);
+        for key in (0..200_000).map(|n| format!("key:{n}")) {
+            let db = keyspace.db_mut(3);
+            if db.table().hash(key.as_bytes()).scan_position() < u64::MAX / 8 {
+                db.set_string(key.as_bytes(), b"value", 1);
+            }
+        }
+        let (mut start, mut counts) = (Some(0), Vec::new());
+        while let Some(at) = start {
+            let range = ScanOrderRange::starting_at(at, keyspace.range_prefix_bits_min());
+            let digest = keyspace.sampled_digest(range, &SlotSet::all(), ROUND);
+            counts.push(digest.entry_count());
+            start = range.end();
+        }
+        assert!(counts.iter().sum::<u64>() > 24_000 && counts.len() <= 128);
+        assert!(counts.iter().all(|count| *count <= 4 * 2016), "{counts:?}");
     }
 
     #[test]

@@ -3,9 +3,9 @@
 //! A *slice* is a range of scan positions (key hashes). The leader appends a log entry that requests the digest of one
 //! slice. Every node computes the digest when it applies that entry, so all nodes hash the same state. The digest with
 //! its log index and slice is a *sample*. A *sweep* is a sequence of consecutive slices that covers the keyspace; each
-//! slice is sized by how long the previous one took. About once a second the leader collects the followers' samples,
-//! compares them, and sends back any mismatch and the *agreed index*: the last log index at which all digests were
-//! equal.
+//! slice is sized by how long the previous one took, and limited by the densest part of the keyspace. About once a
+//! second the leader collects the followers' samples, compares them, and sends back any mismatch and the *agreed
+//! index*: the last log index at which all digests were equal.
 //!
 //! Invariants
 //! - A digest covers exactly the state after its log entry, and does not depend on the number of shards.
@@ -124,6 +124,12 @@ impl DigestChecker {
         self.0
             .borrow_mut()
             .add_shard_digest(shard_sample, elapsed_us);
+    }
+
+    /// Gives the next slice a prefix of at least `prefix_bits_min` bits.
+    pub fn limit_slice_size(&self, prefix_bits_min: u8) {
+        let sweep = &mut self.0.borrow_mut().sweep;
+        sweep.prefix_bits = sweep.prefix_bits.max(prefix_bits_min.min(PREFIX_BITS_MAX));
     }
 
     /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second.
@@ -499,6 +505,27 @@ mod tests {
         assert_eq!((view.agreed_index, view.mismatch), (Some(4), Some(report)));
         // A request with another digest version is rejected.
         assert_eq!(other.handle_request(&[9; 20], &mut BytesMut::new()), None);
+    }
+
+    #[test]
+    fn empty_slices_do_not_grow_past_the_limit() {
+        let (digests, mut widest) = (DigestChecker::new(1), 0);
+        for index in 1..40 {
+            digests.limit_slice_size(9);
+            let slice = digests.next_due_slice(index, index, 100_000).unwrap();
+            let (first, last) = slice.bounds();
+            widest = widest.max(last - first);
+            let digest = Digest::default();
+            digests.add_shard_digest(
+                DigestSample {
+                    index,
+                    slice,
+                    digest,
+                },
+                1,
+            );
+        }
+        assert_eq!(widest, u64::MAX >> 9);
     }
 
     #[test]

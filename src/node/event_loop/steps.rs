@@ -56,6 +56,7 @@ impl Engine {
         if let Some(raft) = &self.raft {
             self.memory.sample();
             raft.tick(self.config.checkpoint_log_bytes());
+            raft.poll_digests(self.outbox.routing.usage.range_prefix_bits_min());
             match self.startup.is_serving {
                 true => self.propose_catalog_change(),
                 false => self.serve_when_ready(),

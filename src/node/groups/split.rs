@@ -174,7 +174,7 @@ impl Groups {
 
     /// Measures the data in each slot, in bytes.
     pub(super) async fn slot_sizes(&self) -> Result<Vec<u64>, MembershipChangeError> {
-        let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new());
+        let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new(&self.usage.borrow()));
         while let Some(slice) = walk.current_slice() {
             let Reply::Array(shard_replies) = self
                 .run_internal_command(
@@ -204,7 +204,11 @@ impl Groups {
     /// Checks that each learner has the same data as this node. Each slice of the keyspace gets a log entry that makes
     /// all replicas compute its digest.
     async fn compare_digests(&self, learners: &[Member]) -> Result<(), MembershipChangeError> {
-        let (rpc, mut walk, mut samples) = (self.rpc(), KeyspaceWalk::new(), Vec::new());
+        let (rpc, mut walk, mut samples) = (
+            self.rpc(),
+            KeyspaceWalk::new(&self.usage.borrow()),
+            Vec::new(),
+        );
         if let Some(mismatch) = rpc.digests.view().mismatch {
             return invalid_request_error(format!(
                 "the replicas of this group have diverged {mismatch}"

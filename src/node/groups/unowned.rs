@@ -121,7 +121,7 @@ impl Groups {
         end: &str,
         term: u64,
     ) -> Result<(), MembershipChangeError> {
-        let mut walk = KeyspaceWalk::new();
+        let mut walk = KeyspaceWalk::new(&self.usage.borrow());
         while let Some(slice) = walk.current_slice() {
             self.check_still_leader(term)?;
             let slice = slice.to_u64().to_string();

@@ -47,6 +47,7 @@ struct NodeTotals {
 struct CoreReport {
     keys: u64,
     bytes: u64,
+    range_prefix_bits_min: u8,
     /// Features of kind [`SplitImpact::PerGroup`] that stay in use without further commands, such as blocked clients.
     features_in_use: Vec<&'static str>,
     /// The core's `follower-mode` is `forward`.
@@ -127,10 +128,19 @@ impl CoreCommandCounts {
 }
 
 impl PartitioningStats {
-    pub fn set_shard_size(&self, core: usize, keys: u64, bytes: u64) {
+    pub fn set_shard_size(&self, core: usize, keys: u64, bytes: u64, range_prefix_bits_min: u8) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
         (state.keys, state.bytes) = (keys, bytes);
+        state.range_prefix_bits_min = range_prefix_bits_min;
+    }
+
+    /// The largest [`Keyspace::range_prefix_bits_min`](crate::data::keyspace::Keyspace::range_prefix_bits_min) of any
+    /// shard.
+    pub fn range_prefix_bits_min(&self) -> u8 {
+        let totals = self.0.lock();
+        let minimums = totals.cores.iter().map(|core| core.range_prefix_bits_min);
+        minimums.max().unwrap_or(0)
     }
 
     /// The total number of keys and of bytes in all shards.

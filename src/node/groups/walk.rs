@@ -4,6 +4,8 @@
 use crate::base::limits::KEYSPACE_WALK_STEP_KEYS_MAX;
 use crate::data::keyspace::ScanOrderRange;
 
+use super::usage::PartitioningStats;
+
 /// A slice holds the scan positions that share a prefix. The first slice uses a prefix of this many bits, which keeps
 /// it small however many keys there are.
 const PREFIX_BITS_INITIAL: u8 = 20;
@@ -11,13 +13,15 @@ const PREFIX_BITS_INITIAL: u8 = 20;
 pub(super) struct KeyspaceWalk {
     slice: Option<ScanOrderRange>,
     prefix_bits: u8,
+    usage: PartitioningStats,
 }
 
 impl KeyspaceWalk {
-    pub fn new() -> KeyspaceWalk {
+    pub fn new(usage: &PartitioningStats) -> KeyspaceWalk {
         KeyspaceWalk {
             slice: Some(ScanOrderRange::starting_at(0, PREFIX_BITS_INITIAL)),
             prefix_bits: PREFIX_BITS_INITIAL,
+            usage: usage.clone(),
         }
     }
 
@@ -33,6 +37,7 @@ impl KeyspaceWalk {
         } else if keys < KEYSPACE_WALK_STEP_KEYS_MAX / 2 {
             self.prefix_bits = self.prefix_bits.saturating_sub(1);
         }
+        self.prefix_bits = self.prefix_bits.max(self.usage.range_prefix_bits_min());
         let start = self.slice.and_then(ScanOrderRange::end);
         self.slice = start.map(|start| ScanOrderRange::starting_at(start, self.prefix_bits));
         // A slice whose start is not aligned to the requested size is smaller, so read back its actual prefix length.
@@ -45,9 +50,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn empty_slices_do_not_grow_past_the_limit_of_any_shard() {
+        let usage = PartitioningStats::default();
+        usage.set_shard_size(0, 0, 0, 3);
+        usage.set_shard_size(1, 0, 0, 9);
+        let (mut walk, mut widest) = (KeyspaceWalk::new(&usage), 0);
+        while let Some((first, last)) = walk.current_slice().map(ScanOrderRange::bounds) {
+            widest = widest.max(last - first);
+            walk.advance(0);
+        }
+        assert_eq!(widest, u64::MAX >> 9);
+    }
+
+    #[test]
     fn walk_slices_cover_the_keyspace_and_stay_within_the_key_limit() {
         for (keys, steps_max) in [(0u64, 25), (10_000_000, 10_000)] {
-            let (mut walk, mut next, mut steps) = (KeyspaceWalk::new(), 0u128, 0);
+            let (mut walk, mut next, mut steps) =
+                (KeyspaceWalk::new(&PartitioningStats::default()), 0u128, 0);
             while let Some(slice) = walk.current_slice() {
                 let (first, last) = slice.bounds();
                 assert_eq!(u128::from(first), next);

@@ -219,7 +219,6 @@ impl RaftCore {
         self.sequencer
             .check_timeouts(self.degraded_reason(), are_votes_withheld);
         self.log.set_cache_limit(self.log_cache_limit_bytes());
-        self.poll_digests();
         self.acks.check_voters(self.sequencer.raft_status().0);
         self.log_cluster_events();
         if let Some(cluster) = &self.cluster {
@@ -293,8 +292,8 @@ impl RaftCore {
     }
 
     /// On a leader with followers: requests and compares checksums of the replicas' data when they are due, to detect
-    /// divergence.
-    fn poll_digests(&self) {
+    /// divergence. Called about ten times a second.
+    pub fn poll_digests(&self, prefix_bits_min: u8) {
         let now_ms = clock::monotonic_ms();
         let (raft_status, _) = self.sequencer.raft_status();
         let active_leader = RaftRole::Leader { has_quorum: true };
@@ -317,6 +316,7 @@ impl RaftCore {
             self.sequencer.last_command_index(),
             self.sequencer.position().index,
         );
+        self.digests.limit_slice_size(prefix_bits_min);
         if let Some(slice) = self.digests.next_due_slice(written, last, now_ms) {
             self.sequencer.request_digest(slice);
         }

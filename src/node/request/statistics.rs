@@ -61,10 +61,8 @@ impl Engine {
             let databases = || shard.keyspace().databases();
             let keys = databases().map(|db| db.len() as u64).sum();
             let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
-            self.outbox
-                .routing
-                .usage
-                .set_shard_size(self.core, keys, bytes);
+            let prefix_bits_min = shard.keyspace().range_prefix_bits_min();
+            usage.set_shard_size(self.core, keys, bytes, prefix_bits_min);
         }
     }
 

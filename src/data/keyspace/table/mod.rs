@@ -145,6 +145,11 @@ impl Table {
         self.len == 0
     }
 
+    /// No segment covers fewer scan positions than those that share a prefix of this many bits.
+    pub fn depth(&self) -> u8 {
+        self.depth
+    }
+
     /// The hash of a key. O(length).
     #[inline]
     pub fn hash(&self, key: &[u8]) -> Hash64 {

@@ -57,7 +57,8 @@ impl Groups {
 
     /// Compares the keys, which have not changed since the pause, with what the target had when it was ready.
     async fn verify_copy(&self, outgoing: &Move, term: u64) -> MoveResult<LoggedState> {
-        let (mut walk, mut sum, mut is_flushed) = (KeyspaceWalk::new(), 0u64, false);
+        let (mut walk, mut sum, mut is_flushed) =
+            (KeyspaceWalk::new(&self.usage.borrow()), 0u64, false);
         while let Some(slice) = walk.current_slice().filter(|_| !is_flushed) {
             self.check_still_leader(term)?;
             let (started, words) = (
