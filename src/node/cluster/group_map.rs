@@ -117,8 +117,12 @@ impl GroupMap {
         }
     }
 
-    pub fn local_pause_count(&self) -> u64 {
-        self.local_pause.as_ref().map_or(0, |pause| pause.count)
+    /// The pauses that this node has applied in the log of `group`. `None` if a split has taken it out of that group.
+    pub fn local_pause_count(&self, group: u16) -> Option<u64> {
+        match &self.local_pause {
+            Some(pause) => (pause.group == group).then_some(pause.count),
+            None => Some(0),
+        }
     }
 
     /// The group that `slot` is routed to.

@@ -26,7 +26,7 @@ use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
 use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::node::order::timeouts::NoQuorumTimeout;
-use crate::shard::{Caller, ForwardedCommand};
+use crate::shard::{Caller, ForwardedCommand, Handback};
 
 const OVERTAKEN_ERROR: &str =
     "TRYAGAIN the command has not run: a split or move of its slot was aborted meanwhile";
@@ -45,7 +45,7 @@ pub struct ForwardedCommandReply {
     pub has_timed_out: bool,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
     pub write_position: Option<(u16, u64)>,
-    /// The command, if its group has declined it and now serves its slot again. Its connection's core queues it again
+    /// The command, if its group has declined it and then served its slot again. Its connection's core queues it again
     /// unless a later request may have overtaken it; only then does the client get `reply`.
     pub returned_command: Option<Box<ForwardedCommand>>,
 }
@@ -144,18 +144,28 @@ impl QueuedCommand {
         let Some(slot) = self.forwarded_command.placement.slot() else {
             return 0;
         };
+        // Only this node's log tells how the pause ended, even if gossip already names a new owner. A shard may also
+        // have applied a pause that the map has yet to see.
+        if let Some(Handback { group, pause_count }) = self.forwarded_command.returned_by_group
+            && let Some(seen) = map.local_pause_count(group)
+            && (pause_count > seen || map.is_paused(group, slot))
+        {
+            return group | PAUSED_QUEUE;
+        }
         let group = map.owner_of(slot);
-        // A shard may have applied a pause that the map has yet to see.
-        let is_ahead = self
-            .forwarded_command
-            .returned_by_group
-            .is_some_and(|returned| {
-                returned.group == group && returned.pause_count > map.local_pause_count()
-            });
-        match is_ahead || map.is_paused(group, slot) {
+        match map.is_paused(group, slot) {
             true => group | PAUSED_QUEUE,
             false => group,
         }
+    }
+
+    /// Whether the group that declined the command has served its slot since, so that a later command of the connection
+    /// may have run. `owner` serves the slot now.
+    fn may_be_overtaken(&self, owner: u16, map: &GroupMap) -> bool {
+        let returned = self.forwarded_command.returned_by_group;
+        returned.is_some_and(|Handback { group, pause_count }| {
+            group == owner || map.local_pause_count(group) > Some(pause_count)
+        })
     }
 
     /// Whether the command changes settings, users or scripts. A call has only such commands, or none.
@@ -347,16 +357,13 @@ impl Forwarder {
         let (mut held, mut changes_shared_catalog) = (Vec::new(), None);
         while let Some(item) = queue.items.pop_front() {
             let ForwardedCommand {
-                caller,
-                command,
-                returned_by_group,
-                ..
+                caller, command, ..
             } = &item.forwarded_command;
             if busy.iter().any(|call| call.has_connection(caller)) {
                 held.push(item);
                 continue;
             }
-            if returned_by_group.is_some_and(|returned| returned.group == group) {
+            if item.may_be_overtaken(group, map) {
                 self.replies.push(item.into_returned_reply());
                 continue;
             }

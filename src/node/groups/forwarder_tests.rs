@@ -7,12 +7,14 @@ use crate::base::config::Durability;
 use crate::base::limits::{
     DEPOSED_LEADER_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS, OVERDUE_FORWARD_TIMEOUT_MS,
 };
-use crate::base::slot::Placement;
+use crate::base::slot::{Placement, SlotRange};
+use crate::base::slot_owners::{Claim, SlotOwners};
+use crate::base::slot_set::SlotSet;
 use crate::net::resp::Protocol;
-use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::group_map::tests::group_led_by;
+use crate::node::cluster::group_map::{GroupMap, LocalPause};
 use crate::node::order::remote::{Outcome, RemoteReplies};
-use crate::shard::{Caller, ForwardedCommand};
+use crate::shard::{Caller, ForwardedCommand, Handback};
 
 use super::forwarder::Forwarder;
 
@@ -21,6 +23,7 @@ struct Harness {
     map: GroupMap,
     now_ms: u64,
     is_overdue: bool,
+    returned_by_group: Option<Handback>,
 }
 
 impl Harness {
@@ -35,6 +38,7 @@ impl Harness {
             map,
             now_ms: 0,
             is_overdue: false,
+            returned_by_group: None,
         }
     }
 
@@ -53,7 +57,7 @@ impl Harness {
             placement: Placement::Slot(slot),
             command: command.into(),
             durability: Durability::High,
-            returned_by_group: None,
+            returned_by_group: self.returned_by_group,
         };
         self.forwarder
             .push(forward, self.is_overdue, &self.map, self.now_ms);
@@ -89,6 +93,53 @@ impl Harness {
             )
         });
         rendered.unzip()
+    }
+
+    /// Queues a write to slot 5 that this node's group, 0, has declined at its first pause.
+    fn push_declined(&mut self) {
+        self.returned_by_group = Some(Handback {
+            group: 0,
+            pause_count: 1,
+        });
+        self.push(1, 5, "A");
+    }
+
+    /// This node's log has had `count` pauses of slot 5. The last one has ended unless `is_paused`.
+    fn apply_pause(&mut self, count: u64, is_paused: bool) {
+        let slots = SlotSet::from(SlotRange {
+            start: 5,
+            end: 5 + u16::from(is_paused),
+        });
+        self.map.set_local_pause(LocalPause {
+            group: 0,
+            slots,
+            count,
+        });
+        self.forwarder.schedule_poll();
+    }
+
+    /// Slot 5 is known to have gone to group 100.
+    fn learn_of_handover(&mut self) {
+        let slots = SlotSet::from(SlotRange { start: 5, end: 6 });
+        self.map.merge_owners(&SlotOwners::with_claim(
+            &slots,
+            Claim {
+                owner: 100,
+                epoch: 1,
+            },
+        ));
+        self.forwarder.schedule_poll();
+    }
+
+    /// Asserts that nothing is sent, and that the declined command goes back to its connection's core.
+    fn assert_command_is_returned(&mut self) {
+        assert!(self.take_calls().1.is_empty());
+        let [reply] = &self.forwarder.take_replies()[..] else {
+            panic!("not one reply");
+        };
+        let command = reply.returned_command.as_ref().unwrap();
+        assert!(command.command == b"A" && command.returned_by_group.is_none());
+        assert!(reply.reply.starts_with(b"-TRYAGAIN"));
     }
 
     fn complete_call(&mut self, id: u64, replies: &[&'static str]) {
@@ -142,6 +193,40 @@ fn queued_commands_keep_their_order_when_a_split_moves_their_slot() {
     harness.complete_call(first[0], &["", "+OK"]);
     assert_eq!(harness.take_calls().1, ["8000:ACD"]);
     assert_eq!(harness.take_replies(), ["+OK"]);
+}
+
+#[test]
+fn declined_command_follows_the_handover_of_its_pause() {
+    let mut harness = Harness::new();
+    harness.push_declined();
+    assert!(harness.take_calls().1.is_empty());
+    harness.apply_pause(1, true);
+    harness.learn_of_handover();
+    assert!(
+        harness.take_calls().1.is_empty(),
+        "gossip is ahead of the log"
+    );
+    harness.apply_pause(1, false);
+    assert_eq!(harness.take_calls().1, ["100:A"]);
+}
+
+#[test]
+fn declined_command_is_returned_when_its_slot_resumes() {
+    let mut harness = Harness::new();
+    harness.apply_pause(1, true);
+    harness.push_declined();
+    harness.apply_pause(1, false);
+    harness.assert_command_is_returned();
+}
+
+#[test]
+fn declined_command_is_returned_when_only_a_later_pause_hands_over() {
+    let mut harness = Harness::new();
+    harness.apply_pause(1, true);
+    harness.push_declined();
+    harness.apply_pause(2, false);
+    harness.learn_of_handover();
+    harness.assert_command_is_returned();
 }
 
 #[test]
