@@ -13,11 +13,10 @@ use crate::storage::backup_store::{BackupMetadata, Location, WRITE_ERROR_PREFIX}
 
 use super::arguments::Arguments;
 use super::export::copy_snapshot;
-use super::groups::SLOTS_CHANGED_HINT;
 use super::options::{option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
-use super::snapshot::{NO_GROUP_ERROR, SnapshotSource, omit_group};
+use super::snapshot::{NO_GROUP_ERROR, SnapshotSource, SyncError, omit_group};
 use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -104,24 +103,36 @@ fn write_backups(
         location.await_later_second(&slots);
         match write_group_backup(&mut source, &location.for_group(&slots), omissions) {
             Ok(name) => written.push((slots, name, source.may_lag)),
-            Err(BackupError::Source(reason))
-                if may_repeat && reason.ends_with(SLOTS_CHANGED_HINT) =>
-            {
+            Err(BackupError::SlotsChanged(_)) if may_repeat => {
                 errln!("slots have changed their owner: starting over");
                 return Ok(None);
             }
-            Err(BackupError::Source(reason)) => omit_group(&slots, reason, arguments, omissions)?,
+            Err(BackupError::Source(reason) | BackupError::SlotsChanged(reason)) => {
+                omit_group(&slots, reason, arguments, omissions)?;
+            }
             Err(BackupError::Target(reason)) => return Err(source.group.add_context(reason)),
         }
     }
     Ok(Some(written))
 }
 
-/// Whether a backup failed while reading from the server (`Source`) or while writing the file (`Target`), with the
-/// error message. `--allow-partial` tolerates only failures of the source.
+/// Why the backup of a group failed, with the error message.
 enum BackupError {
+    /// Reading from the server failed.
     Source(String),
+    /// The group no longer has the slots with which it was listed.
+    SlotsChanged(String),
+    /// Writing the file failed. `--allow-partial` does not tolerate this.
     Target(String),
+}
+
+impl From<SyncError> for BackupError {
+    fn from(error: SyncError) -> BackupError {
+        match error {
+            SyncError::SlotsChanged(reason) => BackupError::SlotsChanged(reason),
+            SyncError::Failed(reason) => BackupError::Source(reason),
+        }
+    }
 }
 
 /// Writes the backup of one Raft group, and returns its file name.
@@ -133,8 +144,7 @@ fn write_group_backup(
     let metadata = fetch_metadata(source, omissions).map_err(BackupError::Source)?;
     let (name, mut target) = location.start_backup().map_err(BackupError::Target)?;
     let path = location.path(&name);
-    let version = source.sync(source.may_need_valkey_rdb_format());
-    if version.map_err(BackupError::Source)? >= AUX_FIELDS_RDB_VERSION {
+    if source.sync(source.may_need_valkey_rdb_format())? >= AUX_FIELDS_RDB_VERSION {
         target = metadata.wrap_writer(target);
     }
     let copied = copy_snapshot(source, target, omissions).map_err(|reason| {

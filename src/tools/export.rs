@@ -84,7 +84,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             Ok(version) => break version,
             Err(reason) => omit_group(
                 &sources.remove(0).group.slots,
-                reason,
+                reason.into(),
                 arguments,
                 &mut omissions,
             )?,
@@ -231,7 +231,7 @@ fn transcode_snapshots(
         if index > 0
             && let Err(reason) = source.sync(false)
         {
-            omit_group(&source.group.slots, reason, arguments, omissions)?;
+            omit_group(&source.group.slots, reason.into(), arguments, omissions)?;
             continue;
         }
         missing = missing.difference(&source.group.slots);

@@ -10,7 +10,7 @@ use super::link::Link;
 use super::outcome::Omissions;
 
 /// The end of the error message when a group's slots are not the expected ones.
-pub const SLOTS_CHANGED_HINT: &str =
+const SLOTS_CHANGED_HINT: &str =
     "the cluster was split meanwhile, slots have moved, or its nodes do not agree yet; try again";
 
 /// A Raft group's slots, and the node of that group that the tool connects to.

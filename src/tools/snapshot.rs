@@ -86,6 +86,26 @@ pub fn omit_group(
     Ok(())
 }
 
+/// Why [`SnapshotSource::sync`] failed, with the error message.
+pub enum SyncError {
+    /// A split or a move has changed the group's slots since it was listed.
+    SlotsChanged(String),
+    Failed(String),
+}
+
+impl From<String> for SyncError {
+    fn from(reason: String) -> SyncError {
+        SyncError::Failed(reason)
+    }
+}
+
+impl From<SyncError> for String {
+    fn from(error: SyncError) -> String {
+        let (SyncError::SlotsChanged(reason) | SyncError::Failed(reason)) = error;
+        reason
+    }
+}
+
 /// A connection to the server whose data is copied.
 pub struct SnapshotSource {
     pub link: Link,
@@ -265,7 +285,7 @@ impl SnapshotSource {
     /// # Errors
     /// If the server rejects `SYNC`, the RDB header is missing or unsupported, or the snapshot's slot range differs
     /// from the group's.
-    pub fn sync(&mut self, accepts_valkey_rdb_format: bool) -> Result<u16, String> {
+    pub fn sync(&mut self, accepts_valkey_rdb_format: bool) -> Result<u16, SyncError> {
         if accepts_valkey_rdb_format && self.product == Product::Other {
             // Ignore the reply: Redis rejects this Valkey option.
             self.link.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
@@ -300,7 +320,9 @@ impl SnapshotSource {
                 }
                 _ => SlotSet::all(),
             };
-            self.group.check_slots(&slots)?;
+            self.group
+                .check_slots(&slots)
+                .map_err(SyncError::SlotsChanged)?;
             return Ok(header.version());
         }
     }
