@@ -2,8 +2,8 @@
 
 use super::splits::run_under_write_load;
 use super::{
-    await_groups, await_reply, back_up, bootstrap_groups, dbsize, expect_replies, group_nodes,
-    restore,
+    await_groups, await_reply, back_up, bootstrap_groups, dbsize, expect_exit, expect_replies,
+    group_nodes, recover, restore,
 };
 use crate::kit::{Cluster, Connection, eventually, format_reply, program};
 
@@ -210,6 +210,18 @@ fn a_move_completes_after_a_crash_at_each_step() {
     await_groups(&cluster, 2);
     let count = |node| cluster.connect(node).run("KEYS key:*").elements().len();
     assert_eq!(count(low) + count(high), 2000);
+}
+
+#[test]
+fn a_recovery_warns_of_slots_that_came_by_a_move() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let [low, high] = two_groups(&mut cluster);
+    move_slots(&cluster, low, "100 199 TO 8192");
+    for node in group_nodes(&cluster, 8192) {
+        cluster.kill(node);
+    }
+    let lines = ["Slots 100-199 came to it by moves.", "Nothing was changed."];
+    expect_exit(&recover(&mut cluster, high, ""), 0, &lines);
 }
 
 #[test]

@@ -136,15 +136,17 @@ impl Groups {
     }
 
     async fn find_moves(self: &Rc<Self>, id: Option<u64>) -> MoveResult<Vec<MoveReport>> {
-        self.await_complete_map().await?;
+        // A group that is down must not keep the operator from seeing or aborting the moves of the others.
+        let completeness = self.await_complete_map().await;
         let mut reports = self.collect_move_reports().await;
         reports.retain(|report| id.is_none_or(|id| report.record.id == id));
-        match id {
-            Some(id) if reports.is_empty() => {
-                invalid_request_error(format!("no reachable group knows of move {id}"))
+        if reports.is_empty() {
+            completeness?;
+            if let Some(id) = id {
+                return invalid_request_error(format!("no reachable group knows of move {id}"));
             }
-            _ => Ok(reports),
         }
+        Ok(reports)
     }
 
     /// Waits until this node knows a group for every slot, which it does not right after a restart.
