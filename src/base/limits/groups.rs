@@ -114,6 +114,10 @@ pub const MOVE_PAUSE_MS_DEFAULT: u64 = 1000;
 pub const MOVE_STEP_KEYS: usize = if cfg!(feature = "sim") { 4 } else { 512 };
 pub const MOVE_STEP_BYTES: usize = 256 * 1024;
 
+/// A source with one voter divides each step of its scan into this many. It answers a read faster than a whole step
+/// takes, and a step costs it no round trip to a quorum.
+pub const MOVE_SHORT_STEPS: usize = 4;
+
 /// The most pieces of a move that the target has not acknowledged.
 pub const MOVE_PIECES_IN_FLIGHT_MAX: usize = 8;
 

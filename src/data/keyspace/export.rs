@@ -7,7 +7,7 @@
 
 use foldhash::HashSet;
 
-use crate::base::limits::{DATABASES, MOVE_CHANGED_BYTES_MAX, MOVE_STEP_BYTES, MOVE_STEP_KEYS};
+use crate::base::limits::{DATABASES, MOVE_CHANGED_BYTES_MAX, MOVE_STEP_BYTES};
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
 use crate::data::value::chunk::{self, EntryRecord};
@@ -121,14 +121,14 @@ impl Keyspace {
     }
 
     /// Appends the next records to the chunk `out`. `None` if the export has ended: a database was flushed, or too many
-    /// keys have changed. O(step size + one value).
+    /// keys have changed. Visits about `budget` keys. O(budget + one value).
     pub fn export_step(
         &mut self,
         attempt: u64,
-        step: ExportStep,
+        (step, mut budget): (ExportStep, usize),
         out: &mut Vec<u8>,
     ) -> Option<ExportProgress> {
-        let (mut progress, mut budget) = (ExportProgress::default(), MOVE_STEP_KEYS);
+        let mut progress = ExportProgress::default();
         for (db, database) in (0..).zip(&mut self.databases) {
             let export = database
                 .export

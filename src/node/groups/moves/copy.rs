@@ -1,8 +1,8 @@
 //! One attempt at copying slots to the target, on the source's leader: a scan, passes over the keys that have changed
 //! meanwhile, and a last pass while the slots are paused (`data/keyspace/export.rs`).
 //!
-//! Each export step becomes one numbered *piece*. The target stores only the next piece, so after any failure all
-//! unacknowledged ones are sent again.
+//! Each export step, or each series of short ones, becomes one numbered *piece*. The target stores only the next piece,
+//! so after any failure all unacknowledged ones are sent again.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -12,7 +12,8 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::limits::{
     FORWARD_BYTES_PER_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CATCH_UP_MS_TARGET, MOVE_CATCH_UP_PASSES_MAX,
-    MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, SOURCE_COMMAND_BYTES_MAX,
+    MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS, MOVE_STEP_BYTES,
+    SOURCE_COMMAND_BYTES_MAX,
 };
 use crate::catalog::{Import, Move, MovePhase};
 use crate::command::CACHE_SCRIPT_ID;
@@ -208,9 +209,14 @@ impl Attempt<'_> {
     async fn scan(&mut self) -> Result<(), Interruption> {
         // The time before which the rate limit allows no further step of the scan.
         let mut due = Instant::now();
-        let mut step = "start";
+        let members = self.groups.group().state().members;
+        let later_steps = match members.iter().filter(|member| member.is_voter).count() {
+            1 => &["short-scan"; MOVE_SHORT_STEPS][..],
+            _ => &["scan"],
+        };
+        let mut steps = &["start"][..];
         loop {
-            let bytes = self.send_step(step, false).await?;
+            let bytes = self.send_steps(steps, false).await?;
             let rate = self.groups.catalog().move_limits().bytes_per_s;
             if rate > 0 {
                 due = due.max(Instant::now() - RETRY_INTERVAL)
@@ -229,14 +235,14 @@ impl Attempt<'_> {
                 }
                 rt::sleep(remaining.min(5 * RETRY_INTERVAL)).await;
                 if remaining > 5 * RETRY_INTERVAL {
-                    self.send_step("continue", false).await?;
+                    self.send_steps(&["continue"], false).await?;
                 }
             }
             due = due.min(Instant::now());
             if self.export.unscanned_keys == 0 && self.export.pass_keys == 0 {
                 return Ok(());
             }
-            step = "scan";
+            steps = later_steps;
         }
     }
 
@@ -259,7 +265,7 @@ impl Attempt<'_> {
         if is_paused && self.trusts_earlier_pause() {
             return Ok(true);
         }
-        self.send_step("pass", is_paused).await?;
+        self.send_steps(&["pass"], is_paused).await?;
         while self.export.pass_keys > 0 {
             if pause_deadline.is_some_and(|deadline| Instant::now() > deadline)
                 || !self
@@ -268,7 +274,7 @@ impl Attempt<'_> {
             {
                 return Ok(false);
             }
-            self.send_step("continue", is_paused).await?;
+            self.send_steps(&["continue"], is_paused).await?;
         }
         Ok(true)
     }
@@ -310,24 +316,31 @@ impl Attempt<'_> {
         ))
     }
 
-    /// Runs one step of the export, and sends its records as a piece. Returns their size.
-    async fn send_step(&mut self, step: &str, is_paused: bool) -> Result<usize, Interruption> {
+    /// Runs steps of the export until their records fill a piece, and sends it. Returns its size.
+    async fn send_steps(&mut self, steps: &[&str], is_paused: bool) -> Result<usize, Interruption> {
         self.check_is_current()?;
-        let attempt = self.id.to_string();
-        let reply = self
-            .groups
-            .run_internal_command(EXPORT_ID, &[attempt.as_bytes(), step.as_bytes()])
-            .await?;
-        let (chunks, export) = parse_export(reply)?;
-        let bytes: usize = chunks.iter().map(Vec::len).sum();
+        let (attempt, mut chunks, mut bytes) = (self.id.to_string(), Vec::new(), 0);
+        for step in steps {
+            let reply = self
+                .groups
+                .run_internal_command(EXPORT_ID, &[attempt.as_bytes(), step.as_bytes()])
+                .await?;
+            let (more, export) = parse_export(reply)?;
+            bytes += more.iter().map(Vec::len).sum::<usize>();
+            chunks.extend(more);
+            self.export = export;
+            if bytes >= MOVE_STEP_BYTES {
+                break;
+            }
+        }
         if bytes > SOURCE_COMMAND_BYTES_MAX {
             return Err(Interruption::Abort(
                 "a key is too large for one log entry".into(),
             ));
         }
-        (self.export, self.bytes) = (export, self.bytes + bytes as u64);
+        self.bytes += bytes as u64;
         self.publish_progress();
-        let is_last = is_paused && export.pass_keys == 0;
+        let is_last = is_paused && self.export.pass_keys == 0;
         #[cfg(feature = "sim")]
         let is_last = is_last || self.trusts_earlier_pause();
         if bytes > 0 || is_last {
