@@ -6,11 +6,14 @@ handover. Other clients use a slot that stays in the source; their p99 during th
 
 import argparse
 import binascii
+import gc
 import itertools
 import multiprocessing
+import os
 import random
 import socket
 import statistics
+import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -26,6 +29,7 @@ LAST_MOVED_SLOT = 7999
 # Slots 3300 and 8106.
 MOVED_KEY, STAYING_KEY = "{b}:probe", "{user1}:probe"
 VALUE = "v" * 32
+MEMORY_FOLDER = "/dev/shm"
 CALM_S = 4
 # The margin around the moment at which a poll sees the handover.
 HANDOVER_S = 0.15
@@ -88,6 +92,8 @@ def valkey_subject(stack: ExitStack, binary: Path, copies: int) -> Subject:
 
 def run_client(port: int, pipelines: list[list[bytes]], interval_s: float, done: Event) -> Samples:
     """Sends the pipelines in turn, and follows MOVED. Returns the start and the latency in ms of each."""
+    # A collection would walk the millions of keys that this process has inherited.
+    gc.disable()
     samples: Samples = []
     turns, start = itertools.cycle(pipelines), None
     while not done.is_set():
@@ -170,10 +176,23 @@ def run(options: argparse.Namespace, start_groups: Callable[[ExitStack, int], li
         groups[0][0].ask("CONFIG", "SET", "slot-move-rate", options.move_rate)
         return quorate_subject(groups)
 
+    def isolated(stack: ExitStack, copies: int) -> Subject:
+        """As if the groups had their own CPUs and disks."""
+        previous, tempfile.tempdir = tempfile.tempdir, MEMORY_FOLDER
+        try:
+            groups = start_groups(stack, copies)
+        finally:
+            tempfile.tempdir = previous
+        for node in groups[1]:
+            for thread in Path(f"/proc/{node.process.pid}/task").iterdir():
+                os.sched_setscheduler(int(thread.name), os.SCHED_IDLE, os.sched_param(0))
+        return quorate_subject(groups)
+
     subjects: dict[str, Callable[[ExitStack, int], Subject]] = {
         "quorate": lambda stack, copies: quorate_subject(start_groups(stack, copies)),
         harness.peer_name(valkey): lambda stack, copies: valkey_subject(stack, valkey, copies),
         f"quorate, slot-move-rate {options.move_rate}": limited,
+        "quorate, isolated": isolated,
     }
     harness.header("nodes per group", "server", *COLUMNS)
     for copies in options.move_copies:
