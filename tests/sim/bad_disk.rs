@@ -82,7 +82,7 @@ async fn expect_all_nodes_serve(
 
 #[test]
 fn a_cluster_with_one_full_or_stalled_disk_elects_a_leader_and_serves_clients() {
-    for seed in 0..60 {
+    for seed in 0..crate::seeds::seed_count(60) {
         let mut plan = Plan::three_nodes(seed, &[Fault::BadDisk]);
         plan.setup.has_witness = seed % 3 == 1;
         plan.setup.has_zones = seed % 3 == 2;

@@ -23,7 +23,7 @@ use crate::global_clients::GlobalClients;
 use crate::nemesis::{heal_partitions, isolate, restart_later, sleep_random_ms};
 use crate::record::History;
 use crate::run::{Plan, RunStats};
-use crate::seeds::{env_number, run_seeds_in_parallel};
+use crate::seeds::{env_number, run_seeds_in_parallel, seed_count};
 use crate::splitting::SplitDriver;
 use crate::workload::Worker;
 
@@ -320,7 +320,7 @@ impl Disaster {
 
 #[test]
 fn disaster_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let seeds = seed_count(DEFAULT_SEED_COUNT);
     let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, Ok);
     assert!(
         requests.acknowledged > 500 * seeds,

@@ -21,12 +21,12 @@ use crate::nemesis::{sleep_random_ms, spawn_on_node};
 use crate::planted_bugs::expect_bug_detected;
 use crate::reply::Reply;
 use crate::run::{Plan, RunStats};
-use crate::seeds::{env_number, run_seeds_in_parallel};
+use crate::seeds::{env_number, run_seeds_in_parallel, seed_count};
 use crate::splitting::{SplitDriver, SplitFault, inject_fault, settled_node};
 use crate::swarm;
 
 /// The number of seeds in a default test run.
-const DEFAULT_SEED_COUNT: u64 = 8;
+const DEFAULT_SEED_COUNT: u64 = 16;
 
 /// How often the nodes' catalogs are inspected for a new stage. Shorter than most writes to a log.
 const STAGE_POLL_INTERVAL: Duration = Duration::from_micros(500);
@@ -405,7 +405,7 @@ fn check_some_move_completed(outcome: RunStats) -> Result<RunStats, String> {
 
 #[test]
 fn move_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let seeds = seed_count(DEFAULT_SEED_COUNT);
     let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, check_some_move_completed);
     assert!(
         requests.acknowledged > 300 * seeds,

@@ -162,13 +162,15 @@ pub fn env_number(name: &str, default: u64) -> u64 {
     text.map_or(default, |text| text.parse().expect(name))
 }
 
+/// How many seeds to run of a test that has `default` many: `QUORATE_SIM_SEEDS`, or `QUORATE_SIM_PERCENT` of those.
+pub fn seed_count(default: u64) -> u64 {
+    let share = (default * env_number("QUORATE_SIM_PERCENT", 100)).div_ceil(100);
+    env_number("QUORATE_SIM_SEEDS", share)
+}
+
 #[test]
 fn default_seeds_pass() {
-    run_seeds_and_check_availability(
-        0..env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT),
-        u64::MAX,
-        plan,
-    );
+    run_seeds_and_check_availability(0..seed_count(DEFAULT_SEED_COUNT), u64::MAX, plan);
 }
 
 /// With leases, leaders serve reads without contacting a quorum. Wall clocks may jump, but the monotonic clocks that
@@ -180,7 +182,7 @@ fn seeds_pass_with_leases() {
         plan.setup.uses_lease_reads = true;
         plan
     };
-    let seeds = 0..env_number("QUORATE_SIM_SEEDS", LEASE_SEED_COUNT);
+    let seeds = 0..seed_count(LEASE_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, by_lease);
 }
 
@@ -196,7 +198,7 @@ fn seeds_pass_with_a_witness_or_zones() {
         }
         plan
     };
-    let seeds = 0..env_number("QUORATE_SIM_SEEDS", WITNESS_SEED_COUNT);
+    let seeds = 0..seed_count(WITNESS_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, with_topology);
 }
 
@@ -222,7 +224,7 @@ fn seeds_pass_on_a_single_node() {
         }
         plan
     };
-    let seeds = 0..env_number("QUORATE_SIM_SEEDS", SINGLE_NODE_SEED_COUNT);
+    let seeds = 0..seed_count(SINGLE_NODE_SEED_COUNT);
     let (_, requests) = run_seeds_in_parallel(seeds, u64::MAX, single, Ok);
     assert!(
         requests.has_acknowledged_percent(PER_SEED_ACKNOWLEDGED_PERCENT_MIN),
@@ -253,7 +255,7 @@ fn a_deposed_leader_does_not_confirm_a_read_with_a_delayed_response() {
 /// help elect a leader that lacks those entries.
 #[test]
 fn a_node_remembers_across_restarts_that_it_lost_acknowledged_entries() {
-    for seed in 0..20 {
+    for seed in 0..seed_count(20) {
         let mut plan = Plan::three_nodes(seed, &[Fault::LostLogTail]);
         plan.setup.durability = "low";
         expect_scenario_passes(&plan);

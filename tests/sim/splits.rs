@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::run::Plan;
-use crate::seeds::{env_number, run_seeds_in_parallel};
+use crate::seeds::{env_number, run_seeds_in_parallel, seed_count};
 use crate::splitting::{SPLIT_FAULTS, SplitFault};
 use crate::swarm;
 
@@ -48,7 +48,7 @@ pub fn plan(seed: u64) -> Plan {
 
 #[test]
 fn split_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let seeds = seed_count(DEFAULT_SEED_COUNT);
     let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, Ok);
     assert!(
         requests.acknowledged > 300 * seeds,

@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use crate::cluster::ClusterSetup;
 use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault};
 use crate::run::Plan;
-use crate::seeds::{env_number, run_seeds_in_parallel, with_env_overrides};
+use crate::seeds::{env_number, run_seeds_in_parallel, seed_count, with_env_overrides};
 
 /// The number of seeds in a default test run.
 const DEFAULT_SEED_COUNT: u64 = 200;
@@ -56,7 +56,7 @@ pub fn plan(seed: u64) -> Plan {
 
 #[test]
 fn swarm_seeds_pass() {
-    let seeds = env_number("QUORATE_SIM_SEEDS", DEFAULT_SEED_COUNT);
+    let seeds = seed_count(DEFAULT_SEED_COUNT);
     let (_, requests) = run_seeds_in_parallel(0..seeds, u64::MAX, plan, Ok);
     assert!(
         requests.acknowledged > 100 * seeds,

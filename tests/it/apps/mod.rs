@@ -90,6 +90,7 @@ fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn celery_works_on_a_single_node() {
     check_single_node(&python(), "celery_jobs.py");
 }

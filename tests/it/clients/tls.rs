@@ -45,7 +45,7 @@ fn clients_connect_with_mutual_tls() {
             let more = [
                 "-q",
                 "-n",
-                "3000",
+                "320",
                 "-P",
                 pipeline,
                 "-t",

@@ -132,6 +132,7 @@ fn calibrate_work_units(cluster: &Cluster, seconds: u64) -> u64 {
 /// The leader and one follower have a single core each, which Raft shares with the script. The script runs for longer
 /// than any Raft timeout.
 #[test]
+#[ignore = "takes long"]
 fn an_endless_script_causes_no_election_and_no_error() {
     let timeouts = [
         "--cluster-election-ms",

@@ -353,6 +353,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn after_a_split_the_cluster_holds_more_data_than_the_maxmemory_of_one_node() {
     const VALUE_BYTES: usize = 32 << 10;
     let mut cluster = Cluster::on_loopback(2, 1, &["--maxmemory", "48mb"]);

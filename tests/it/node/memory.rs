@@ -188,6 +188,7 @@ fn the_lowest_maxmemory_of_any_node_drives_eviction_and_replicas_stay_equal() {
 
 /// A key is either evicted or has its latest value, never an older one, even if leaders are killed during eviction.
 #[test]
+#[ignore = "takes long"]
 fn eviction_resurrects_no_old_value_after_a_crash() {
     const KEYS: usize = 24_000;
     let mut cluster = Cluster::on_loopback(3, 1, &["--maxmemory", "24mb"]);

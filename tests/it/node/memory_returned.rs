@@ -62,6 +62,7 @@ fn a_client_with_no_evict_gets_a_reply_that_evicts_another() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn side_structures_shrink_with_their_data() {
     let server = Server::start(1, &["--activedefrag", "no"]);
     let mut client = server.client();

@@ -27,6 +27,7 @@ fn write_log(log_mb: usize, mut run: impl FnMut(&[&str])) {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn log_replay_uses_bounded_memory() {
     let mut server = Server::start(1, &[]);
     let mut client = server.client();

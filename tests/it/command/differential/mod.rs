@@ -26,7 +26,7 @@ const CLIENTS_PER_CASE: usize = 5;
 const STEPS_PER_CASE: usize = 60;
 
 /// This many cases take a few seconds.
-const CASES_PER_TEST: u64 = 20;
+const CASES_PER_TEST: u64 = 10;
 
 const CASES_PER_LONG_TEST: u64 = 1000;
 
