@@ -25,8 +25,8 @@ pub struct ForwardedCommand {
     /// `MOVED`.
     pub command: Vec<u8>,
     pub durability: Durability,
-    /// Set if this node's group declined the command during a split or a move that could still be aborted. Later
-    /// commands of the same connection may then run in that group ahead of it.
+    /// Set if this node's group declined the command during a split that could still be aborted, or at any time after it
+    /// first paused slots for a move. Later commands of the same connection may run in that group ahead of it.
     pub returned_by_group: Option<Handback>,
 }
 
@@ -105,7 +105,9 @@ impl Shard {
         let is_owned = target
             .slot()
             .is_some_and(|slot| self.catalog.owned_slots().contains(slot));
-        let may_return = is_owned || self.catalog.undecided_split().is_some();
+        // A command that is declined after a handover must queue behind those that were declined in its pause.
+        let follows_pause = target.slot().is_some() && self.catalog.pause_count() > 0;
+        let may_return = is_owned || follows_pause || self.catalog.undecided_split().is_some();
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),
             false => ForwardedCommand {

@@ -147,6 +147,7 @@ impl QueuedCommand {
         // Only this node's log tells how the pause ended, even if gossip already names a new owner. A shard may also
         // have applied a pause that the map has yet to see.
         if let Some(Handback { group, pause_count }) = self.forwarded_command.returned_by_group
+            && pause_count > 0
             && let Some(seen) = map.local_pause_count(group)
             && (pause_count > seen || map.is_paused(group, slot))
         {
