@@ -50,7 +50,7 @@ BENCHMARKS = {
     "checkpoint": Benchmark("perf/checkpoint --quorate BINARY --idle 0 --rounds 1"),
     "snapshot": Benchmark("perf/snapshot --quorate BINARY --no-record"),
     "drop": Benchmark("perf/groups BINARY --parts drop --rounds 1"),
-    "move": Benchmark("perf/groups BINARY --parts move --rounds 1"),
+    "move": Benchmark("perf/groups BINARY --parts move --rounds 3"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
