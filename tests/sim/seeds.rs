@@ -168,6 +168,12 @@ pub fn seed_count(default: u64) -> u64 {
     env_number("QUORATE_SIM_SEEDS", share)
 }
 
+/// Like [`seed_count`], but the percentage leaves enough seeds for the check of overall availability.
+fn significant_seed_count(default: u64) -> u64 {
+    let count = seed_count(default).max(LEASE_SEED_COUNT);
+    env_number("QUORATE_SIM_SEEDS", count)
+}
+
 #[test]
 fn default_seeds_pass() {
     run_seeds_and_check_availability(0..seed_count(DEFAULT_SEED_COUNT), u64::MAX, plan);
@@ -182,7 +188,7 @@ fn seeds_pass_with_leases() {
         plan.setup.uses_lease_reads = true;
         plan
     };
-    let seeds = 0..seed_count(LEASE_SEED_COUNT);
+    let seeds = 0..significant_seed_count(LEASE_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, by_lease);
 }
 
@@ -198,7 +204,7 @@ fn seeds_pass_with_a_witness_or_zones() {
         }
         plan
     };
-    let seeds = 0..seed_count(WITNESS_SEED_COUNT);
+    let seeds = 0..significant_seed_count(WITNESS_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, with_topology);
 }
 
