@@ -136,17 +136,25 @@ impl Groups {
     }
 
     async fn find_moves(self: &Rc<Self>, id: Option<u64>) -> MoveResult<Vec<MoveReport>> {
+        Ok(self.find_known_moves(id).await?.0)
+    }
+
+    /// Returns the moves of the known groups, and an error beside them if there may be other groups.
+    async fn find_known_moves(
+        self: &Rc<Self>,
+        id: Option<u64>,
+    ) -> MoveResult<(Vec<MoveReport>, MoveResult<()>)> {
         // A group that is down must not keep the operator from seeing or aborting the moves of the others.
         let completeness = self.await_complete_map().await;
         let mut reports = self.collect_move_reports().await;
         reports.retain(|report| id.is_none_or(|id| report.record.id == id));
         if reports.is_empty() {
-            completeness?;
+            completeness.clone()?;
             if let Some(id) = id {
                 return invalid_request_error(format!("no reachable group knows of move {id}"));
             }
         }
-        Ok(reports)
+        Ok((reports, completeness))
     }
 
     /// Waits until this node knows a group for every slot, which it does not right after a restart.
@@ -249,12 +257,12 @@ impl Groups {
     }
 
     async fn abort_moves(self: &Rc<Self>, id: Option<u64>) -> MoveResult<()> {
-        let mut moves = self.find_moves(id).await?;
+        let (mut moves, completeness) = self.find_known_moves(id).await?;
         moves.retain(|one| {
             id.is_some() || !matches!(one.record.phase, MovePhase::Done | MovePhase::Aborted)
         });
         if moves.is_empty() {
-            return invalid_request_error("no move is in progress");
+            return completeness.and(invalid_request_error("no move is in progress"));
         }
         for MoveReport { source, record, .. } in
             moves.iter().filter(|one| one.record.phase.is_undecided())
@@ -284,7 +292,8 @@ impl Groups {
                 }
             }
         }
-        Ok(())
+        // An unknown group may be the source of another move.
+        completeness
     }
 
     async fn discard_diverged_copy(self: &Rc<Self>, id: u64) -> MoveResult<()> {
