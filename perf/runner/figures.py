@@ -51,6 +51,7 @@ BENCHMARKS = {
     "snapshot": Benchmark("perf/snapshot --quorate BINARY --no-record"),
     "drop": Benchmark("perf/groups BINARY --parts drop --rounds 1"),
     "move": Benchmark("perf/groups BINARY --parts move --rounds 3"),
+    "scope": Benchmark("perf/groups BINARY --parts scope --rounds 3"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
@@ -285,5 +286,6 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "stalls": stalls, "dataset": large_dataset, "cores": cores, "three-nodes": three_nodes, "distance": distance,
     "failover": verbatim("failover"), "queues": verbatim("queues"), "groups": verbatim("groups"), "memory": memory,
     "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
-    "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"), "headline": headline,
+    "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
+    "scope": verbatim("scope"), "headline": headline,
 }

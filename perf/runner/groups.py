@@ -6,6 +6,8 @@ move: a slot move under load, against Valkey's atomic migration; the targets are
 clients' p99 within twice the calm one, a copy as fast as Valkey's, and at most 64 MB more at the source.
 forward: the latency of a command at a node of another group, with delayed links. cpu: a leader's CPU per request with
 one group and with four. traffic: bytes between idle groups, read with `ss`.
+scope: `keyspace-scope cluster` on three groups; the targets are a full SCAN within twice one group's time, and a
+leader's CPU per single-slot command within 3 % of that under `group`.
 """
 
 import argparse
@@ -199,6 +201,53 @@ def cpu(options: argparse.Namespace) -> None:
                         f"{ratios[0]:.2f} to {ratios[-1]:.2f}")
 
 
+def scan_s(client: Path, node: Server, count: int, keys: int) -> float:
+    """The time of a full scan by redis-cli, which must find `keys` keys."""
+    start, line = time.monotonic(), [str(client), "-p", str(node.port), "--scan", "--count", str(count)]
+    found = subprocess.run(line, capture_output=True, check=True, timeout=harness.TIMEOUT_S).stdout.count(b"\n")
+    if found != keys:
+        raise RuntimeError(f"SCAN found {found} of {keys} keys")
+    return time.monotonic() - start
+
+
+def compare(label: str, rounds: list[list[float]]) -> None:
+    """Prints the medians of pairs of a baseline and a measurement, and the median and range of their ratios."""
+    ratios = sorted(measured / baseline for baseline, measured in rounds)
+    medians = (statistics.median(one[at] for one in rounds) for at in range(2))
+    harness.row(label, *medians, statistics.median(ratios), f"{ratios[0]:.2f} to {ratios[-1]:.2f}")
+
+
+def cpu_us_by_scope(node: Server, words: list[str]) -> list[float]:
+    """The CPU per command under `group` and under `cluster`, in an order that cancels a drift."""
+    count, totals = 100_000, {"group": 0.0, "cluster": 0.0}
+    load = [["-r", "100000", "-P", "16", "-n", str(count), *words]]
+    for name in ("group", "cluster", "cluster", "group"):
+        node.ask("CONFIG", "SET", "keyspace-scope", name)
+        totals[name] += sum(harness.cpu_us([node], partial(harness.benchmark, node, load))) / (2 * count)
+    return list(totals.values())
+
+
+def scope(options: argparse.Namespace) -> None:
+    # Debian's redis-cli has no --count.
+    client = harness.ROOT / ".cache/servers/redis-8/bin/redis-cli"
+    harness.header(f"SCAN of {options.scan_keys} keys", "1 group s", "3 groups s", "ratio", "range")
+    with ExitStack() as stack:
+        leaders = [partitioned(stack, options.quorate, count, CPUS)[0][0] for count in (1, 3)]
+        for node in leaders:
+            node.ask("CONFIG", "SET", "keyspace-scope", "cluster")
+            harness.pipe(node, (harness.encode("SET", f"key:{at}", "v" * 32) for at in range(options.scan_keys)))
+        for count in (10, 100, 1000):
+            compare(f"COUNT {count}",
+                    [[scan_s(client, node, count, options.scan_keys) for node in leaders]
+                     for _ in range(options.rounds)])
+    print()
+    harness.header("leader's CPU per command", "scope group µs", "scope cluster µs", "ratio", "range")
+    with ExitStack() as stack:
+        node = partitioned(stack, options.quorate, 3, "0")[0][0]
+        for words in (["get", KEY], ["set", KEY, "v"], ["mset", KEY, "v", KEY, "v"]):
+            compare(words[0].upper(), [cpu_us_by_scope(node, words) for _ in range(7 * options.rounds)])
+
+
 def received_bytes() -> dict[tuple[int, int], int]:
     """TCP payload so far, by the ids of the sending and the receiving process."""
     listing = subprocess.run(["ss", "-HOtinp", "dst", "127.0.0.1"], capture_output=True, text=True, check=True).stdout
@@ -237,7 +286,8 @@ def move(options: argparse.Namespace) -> None:
     moves.run(options, lambda stack, size: partitioned(stack, options.quorate, 2, CPUS, size=size))
 
 
-PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic}
+PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic,
+         "scope": scope}
 
 
 def main(argv: list[str]) -> int:
@@ -247,6 +297,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--keys", type=int, default=100_000, help="loaded before each split")
     parser.add_argument("--drop-keys", type=int, default=2_000_000, help="loaded before each drop")
     parser.add_argument("--move-keys", type=int, default=2_000_000, help="in the slots that move")
+    parser.add_argument("--scan-keys", type=int, default=1_000_000, help="in the cluster that is scanned")
     parser.add_argument("--move-copies", type=int, nargs="+", default=[1, 3], help="nodes per group")
     parser.add_argument("--move-rate", default="10mb", help="the slot-move-rate of the limited runs")
     options = parser.parse_args(argv)

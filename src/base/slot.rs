@@ -103,9 +103,11 @@ pub enum Placement {
     Slot(u16),
     /// The command changes state that all groups share, such as ACL users, so group 0 runs it.
     FirstGroup,
+    /// The command covers the whole keyspace under `keyspace-scope cluster`, so every group runs a part of it.
+    AllSlots,
     /// No group can run the command, because its keys lie in several slots.
     CrossSlot,
-    /// No group can run the command, because a partitioned cluster does not support it.
+    /// No group can run the command, because a partitioned cluster does not support it. Holds the error reply.
     Unsupported(&'static str),
 }
 
@@ -144,7 +146,7 @@ impl Placement {
             Placement::Anywhere => true,
             Placement::Slot(slot) => serves(slot),
             Placement::FirstGroup => group == 0,
-            Placement::CrossSlot | Placement::Unsupported(_) => false,
+            Placement::AllSlots | Placement::CrossSlot | Placement::Unsupported(_) => false,
         }
     }
 }

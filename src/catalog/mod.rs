@@ -297,6 +297,12 @@ impl Catalog {
         self.settings.redelivers_pops && self.version >= version::THIRD
     }
 
+    /// Whether `keyspace-scope` is `cluster`, which needs cluster version 3.
+    #[inline]
+    pub fn is_cluster_scope(&self) -> bool {
+        self.settings.is_cluster_scope && self.version >= version::THIRD
+    }
+
     pub fn move_limits(&self) -> MoveLimits {
         self.settings.moves
     }

@@ -153,6 +153,11 @@ impl Catalog {
         }
     }
 
+    /// Whether every locally stored key is known to lie in `slots`.
+    pub fn stores_only(&self, slots: &SlotSet) -> bool {
+        !self.partition.stores_foreign_keys && self.owned_slots().is_subset(slots)
+    }
+
     /// Whether a locally stored key belongs to another group.
     #[inline]
     pub fn is_unowned_key(&self, key: &[u8]) -> bool {

@@ -18,6 +18,7 @@ pub(super) struct Settings {
     pub min_durability: MinDurability,
     pub redelivers_pops: bool,
     pub moves: MoveLimits,
+    pub is_cluster_scope: bool,
 }
 
 /// The settings `slot-move-rate` and `slot-move-pause-max`.
@@ -141,6 +142,17 @@ const SETTINGS: &[Setting] = &[
         encodings.hash_listpack_value_len_max
     ),
     numeric_setting!("hll-sparse-max-bytes", encodings.hll_sparse_bytes_max),
+    Setting {
+        name: "keyspace-scope",
+        parse: |settings, text| {
+            settings.is_cluster_scope = text == "cluster";
+            matches!(text, "group" | "cluster")
+        },
+        format: |settings| match settings.is_cluster_scope {
+            true => "cluster".into(),
+            false => "group".into(),
+        },
+    },
     numeric_setting!("lfu-decay-time", eviction.lfu_decay_minutes),
     numeric_setting!("lfu-log-factor", eviction.lfu_log_factor),
     numeric_setting!("list-max-listpack-size", encodings.list_listpack_size_max),
@@ -234,6 +246,7 @@ const SETTINGS_SINCE_V2: &[&str] = &[
 
 /// Settings added in cluster version 3.
 const SETTINGS_SINCE_V3: &[&str] = &[
+    "keyspace-scope",
     "min-durability",
     "pop-redelivery",
     "slot-move-pause-max",

@@ -625,6 +625,10 @@ impl Client {
         self.ordered_in_flight > 0
     }
 
+    pub fn has_one_request_in_flight(&self) -> bool {
+        self.ordered_in_flight + self.remote_in_flight == 1
+    }
+
     /// Whether an ordered request may still be in a batch, so that a read at the last applied log position would
     /// overtake it.
     #[inline]

@@ -35,6 +35,7 @@ mod eval;
 mod eventual;
 mod expiry;
 mod families;
+pub mod fan_out;
 mod floats;
 #[cfg(test)]
 pub(crate) mod golden;
@@ -89,7 +90,9 @@ pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs
 pub use expiry::parse_timeout_ms;
 pub use families::diagnostics::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID};
 pub use families::hll::decode_registers as hll_registers;
-pub use families::keys::{EVICT_ID, EXPIRE_ID, TOUCH_ID, shard_for_cursor};
+pub use families::keys::{
+    EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_at, position_of_cursor, shard_for_cursor,
+};
 pub use families::pubsub::{Fanout, PUBLISH_ID, SPUBLISH_ID};
 pub use families::script::scripts::Sha;
 pub use families::scripting::CACHE_SCRIPT_ID;
@@ -108,7 +111,9 @@ pub use once::{
     check_supports_once,
 };
 pub use permission::{DenialReason, PermissionDenial, check_permission};
-pub use placement::{placement, placement_error};
+pub use placement::{
+    is_keyspace_wide, placement, placement_error, placement_in_scope, placement_in_transaction,
+};
 pub use rename::rename;
 pub use replicaof::{
     READ_ONLY, SOURCE_BATCH_ID, STALE_BATCH_CODE, encode_dropped_writes,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 4 | total length in bytes, including this field |
 //! | 2 | the command's id in the command table |
-//! | 2 | hash slot of the command's keys, or [`NO_SINGLE_SLOT`] |
+//! | 2 | hash slot of the command's keys, [`NO_SINGLE_SLOT`] or [`LOCAL_GROUP_SLOTS`] |
 //! | 1 | database number |
 //! | 1 | flags, see below |
 //! | 4 | number of arguments, excluding the command name |
@@ -27,6 +27,10 @@ use crate::net::resp::{Args, OwnedArgs, Span};
 
 /// The slot value of a command with keys in several slots, or with no key.
 pub const NO_SINGLE_SLOT: u16 = u16::MAX;
+
+/// The slot value of a command such as `SCAN` that covers only the keys of the group that runs it, whatever
+/// `keyspace-scope` says. Written only from cluster version 3 on.
+pub const LOCAL_GROUP_SLOTS: u16 = u16::MAX - 1;
 
 /// The bits of the header's flags byte.
 const MEMORY_FULL_FLAG: u8 = 1;

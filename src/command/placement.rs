@@ -5,6 +5,7 @@ use crate::catalog::CatalogChange;
 use crate::net::resp::{Args, Error};
 
 use super::families::scripting::CACHE_SCRIPT_ID;
+use super::fan_out;
 use super::group_split::is_partitioning_command;
 use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
 use super::pops::puts_elements_back;
@@ -12,30 +13,73 @@ use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_watched_key};
 
-pub const CROSS_SLOT: Error =
-    Error::from_static("CROSSSLOT Keys in request don't hash to the same slot");
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// Determines which Raft group runs a data command. The result depends only on the request.
+/// The remedy that the errors about several slots name under `keyspace-scope cluster`.
+pub(super) const HASH_TAG_ADVICE: &str = "give the keys a common hash tag, as in {user:7}:cart";
+
+const REPLICAOF: Placement =
+    Placement::Unsupported("ERR REPLICAOF is not allowed in a partitioned cluster");
+const SWAPDB: Placement =
+    Placement::Unsupported("ERR SWAPDB is not allowed in a partitioned cluster");
+const ALL_SLOTS_IN_TRANSACTION: Placement = Placement::Unsupported(
+    "ERR a command over all keys cannot run inside MULTI in a partitioned cluster: send it on its own",
+);
+
+/// Determines which Raft group runs a data command under `keyspace-scope group`. The result depends only on the request.
 #[inline]
 pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
+    placement_in_scope(spec, args, false)
+}
+
+/// Like [`placement`], for either `keyspace-scope`.
+#[inline]
+pub fn placement_in_scope(spec: &Spec, args: Args<'_>, is_cluster_scope: bool) -> Placement {
     match args.try_get(1) {
         Some(key) if spec.is_single_key() => Placement::Slot(slot_of(key)),
-        _ => placement_of_non_single_key_command(spec, args),
+        _ => placement_of_non_single_key_command(spec, args, is_cluster_scope),
     }
 }
 
-fn placement_of_non_single_key_command(spec: &Spec, args: Args<'_>) -> Placement {
+/// Like [`placement_in_scope`], for a command inside a transaction.
+#[inline]
+pub fn placement_in_transaction(spec: &Spec, args: Args<'_>, is_cluster_scope: bool) -> Placement {
+    match placement_in_scope(spec, args, is_cluster_scope) {
+        Placement::AllSlots => ALL_SLOTS_IN_TRANSACTION,
+        other => other,
+    }
+}
+
+/// Whether `keyspace-scope` decides which keys a command covers.
+#[inline]
+pub fn is_keyspace_wide(spec: &Spec) -> bool {
+    matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_))
+        && matches!(
+            spec.name,
+            "dbsize" | "flushall" | "flushdb" | "keys" | "randomkey" | "scan"
+        )
+}
+
+fn placement_of_non_single_key_command(
+    spec: &Spec,
+    args: Args<'_>,
+    is_cluster_scope: bool,
+) -> Placement {
     match spec.route {
-        _ if is_replicaof_command(spec) => Placement::Unsupported("REPLICAOF"),
+        _ if is_replicaof_command(spec) => REPLICAOF,
+        _ if is_cluster_scope && is_keyspace_wide(spec) => Placement::AllSlots,
+        _ if fan_out::is_part(spec) => fan_out::placement_of_part(args),
         Route::WriteAll(Combine::Catalog) if changes_shared_catalog(spec, args) => {
             Placement::FirstGroup
         }
-        Route::WriteAll(_) if spec.name == "swapdb" => Placement::Unsupported("SWAPDB"),
+        Route::WriteAll(_) if spec.name == "swapdb" => SWAPDB,
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
         _ if puts_elements_back(spec) || spec.id == super::moves::TAKE_ID => Placement::Anywhere,
-        _ if spec.id == EXEC_ID => placement_of_transaction(args),
-        _ if spec.id == ONCE_ID => placement_of_transaction(args.skip(RECEIPT_ARGUMENT_COUNT))
-            .combine(Placement::Slot(slot_of(args.get(1)))),
+        _ if spec.id == EXEC_ID => placement_of_transaction(args, is_cluster_scope),
+        _ if spec.id == ONCE_ID => {
+            placement_of_transaction(args.skip(RECEIPT_ARGUMENT_COUNT), is_cluster_scope)
+                .combine(Placement::Slot(slot_of(args.get(1))))
+        }
         Route::Read | Route::Write => {
             let mut combined = Placement::Anywhere;
             let scope = spec.for_each_key(args, |arg_index| {
@@ -53,14 +97,14 @@ fn placement_of_non_single_key_command(spec: &Spec, args: Args<'_>) -> Placement
     }
 }
 
-fn placement_of_transaction(args: Args<'_>) -> Placement {
+fn placement_of_transaction(args: Args<'_>, is_cluster_scope: bool) -> Placement {
     let (mut combined, mut spans) = (Placement::Anywhere, Vec::new());
     for_each_watched_key(args.get(1), |_, key, _| {
         combined = combined.combine(Placement::Slot(slot_of(key)));
     });
     for queued in args.iter_from(2) {
         if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
-            combined = combined.combine(placement(spec, args));
+            combined = combined.combine(placement_in_transaction(spec, args, is_cluster_scope));
         }
     }
     combined
@@ -78,12 +122,13 @@ fn changes_shared_catalog(spec: &Spec, args: Args<'_>) -> bool {
 }
 
 /// The error for a command that a partitioned cluster cannot run.
-pub fn placement_error(placement: Placement) -> Error {
+pub fn placement_error(placement: Placement, is_cluster_scope: bool) -> Error {
     match placement {
-        Placement::Unsupported(name) => Error::new(format!(
-            "ERR {name} is not allowed in a partitioned cluster"
+        Placement::Unsupported(text) => Error::from_static(text),
+        _ if is_cluster_scope => Error::new(format!(
+            "{CROSS_SLOT}: this request needs one slot, so {HASH_TAG_ADVICE}"
         )),
-        _ => CROSS_SLOT,
+        _ => Error::from_static(CROSS_SLOT),
     }
 }
 
@@ -113,8 +158,8 @@ mod tests {
             ("SCRIPT EXISTS x", Placement::Anywhere),
             ("SCRIPT LOAD x", Placement::FirstGroup),
             ("FUNCTION FLUSH", Placement::FirstGroup),
-            ("SWAPDB 0 1", Placement::Unsupported("SWAPDB")),
-            ("SLAVEOF h 1", Placement::Unsupported("REPLICAOF")),
+            ("SWAPDB 0 1", SWAPDB),
+            ("SLAVEOF h 1", REPLICAOF),
         ] {
             let words = OwnedArgs::new(line.split(' '));
             let spec = resolve(words.args()).unwrap();

@@ -236,6 +236,9 @@ fn run_compound_command<L: Listener>(
             nested.run_queued(context, spec, db, args)
         })),
         _ if spec.id == ONCE_ID => once::run(context, args, &mut nested),
+        _ if spec.id == super::fan_out::FLUSH_ID => {
+            super::fan_out::flush(context, args, &mut nested)
+        }
         _ if spec.id == pops::RETURN_ID => pops::return_pops(context, args, &mut nested),
         _ if spec.id == pops::REDELIVER_ID => pops::redeliver(context, args, &mut nested),
         _ if replicaof::is_replicaof_command(spec) => {

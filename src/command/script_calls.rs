@@ -430,6 +430,13 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             false => "name them behind",
         };
         Error::new(match self.allowed_keys {
+            AllowedKeys::Slots(_) if is_partitioned && self.context.catalog.is_cluster_scope() => {
+                format!(
+                    "ERR Script attempted to access {subject} outside the slot of its declared keys: a script needs one \
+                     slot, so {}",
+                    super::placement::HASH_TAG_ADVICE
+                )
+            }
             AllowedKeys::Slots(_) if is_partitioned => format!(
                 "ERR Script attempted to access {subject} outside the slot of its declared keys"
             ),

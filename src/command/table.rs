@@ -18,7 +18,8 @@
 //! | 600-649 | scripts and functions |
 //! | 650-659 | HyperLogLog |
 //! | 660-679 | geo |
-//! | 680-699 | moving slots between Raft groups |
+//! | 680-689 | moving slots between Raft groups |
+//! | 690-699 | parts of commands that span Raft groups |
 //! | 700-749 | ACL users |
 //! | 760-769 | placeholders that represent custom commands in the Raft log |
 //! | 790-799 | replication from and to Redis |
@@ -61,6 +62,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     group_split::SPECS,
     super::handover::SPECS,
     super::moves::SPECS,
+    super::fan_out::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,
@@ -262,7 +264,10 @@ mod tests {
                 || replicaof::is_replicaof_command(spec)
                 || matches!(
                     spec.id,
-                    CATALOG_CHANGE_ID | transaction::EXEC_ID | once::ONCE_ID
+                    CATALOG_CHANGE_ID
+                        | transaction::EXEC_ID
+                        | once::ONCE_ID
+                        | crate::command::fan_out::FLUSH_ID
                 )
                 || pops::puts_elements_back(spec);
             assert_eq!(

@@ -179,6 +179,9 @@ pub const INTERNAL_CLIENT: u64 = u64::MAX;
 /// writes, their replies are read.
 pub const POP_TRACKER_CLIENT: u64 = 1 << 61;
 
+/// Set in the client ids of the parts of a command that runs in all Raft groups.
+pub const FAN_OUT_CLIENT_BIT: u64 = 1 << 60;
+
 /// Set in client ids that hold a [`WaiterId`] instead of a connection's id.
 const WAITER_BIT: u64 = 1 << 62;
 

@@ -47,8 +47,8 @@ mod worklist;
 mod tests;
 
 pub use delivery::{
-    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, POP_TRACKER_CLIENT,
-    ResumedWait, SHADOW_CLIENT_BITS, WaiterId,
+    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, FAN_OUT_CLIENT_BIT, INTERNAL_CLIENT,
+    POP_TRACKER_CLIENT, ResumedWait, SHADOW_CLIENT_BITS, WaiterId,
 };
 pub use execute::Host;
 pub use install::InstallStep;

@@ -7,7 +7,7 @@
 
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
-use crate::command::{mutation, placement, placement_error};
+use crate::command::{mutation, placement, placement_error, placement_in_scope};
 use crate::net::resp::{Span, encode_error};
 
 use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT};
@@ -26,7 +26,8 @@ pub struct ForwardedCommand {
     pub command: Vec<u8>,
     pub durability: Durability,
     /// Set if this node's group declined the command during a split that could still be aborted, or at any time after it
-    /// first paused slots for a move. Later commands of the same connection may run in that group ahead of it.
+    /// first paused slots for a move, or because it covers all slots. Later commands of the same connection may run in
+    /// that group ahead of it.
     pub returned_by_group: Option<Handback>,
 }
 
@@ -39,12 +40,17 @@ pub struct Handback {
 
 /// Where a command must run; `None` if it is malformed.
 #[inline]
-pub(super) fn placement_of(command: &Command<'_>, spans: &mut Vec<Span>) -> Option<Placement> {
+pub(super) fn placement_of(
+    command: &Command<'_>,
+    is_cluster_scope: bool,
+    spans: &mut Vec<Span>,
+) -> Option<Placement> {
     Some(match command.spec.is_single_key() {
         true => Placement::Slot(slot_of(mutation::first_argument(command.bytes)?)),
-        false => placement(
+        false => placement_in_scope(
             command.spec,
             mutation::parse_args(command.bytes, command.header, spans)?,
+            is_cluster_scope && command.header.slot != mutation::LOCAL_GROUP_SLOTS,
         ),
     })
 }
@@ -74,7 +80,8 @@ impl Shard {
         {
             return None;
         }
-        placement_of(command, &mut self.spans).filter(|target| !served.can_run(*target))
+        placement_of(command, self.is_cluster_scope, &mut self.spans)
+            .filter(|target| !served.can_run(*target))
     }
 
     /// Rejects or forwards a command whose keys lie outside this group's slots.
@@ -89,10 +96,10 @@ impl Shard {
             return;
         };
         if let Some(id) = caller.waiter() {
-            return self.end_wait_without_retry(id, command, unblock_reason(target), host);
+            return self.end_wait_without_retry(id, command, self.unblock_reason(target), host);
         }
         if target.is_unroutable() {
-            let error = placement_error(target);
+            let error = placement_error(target, self.is_cluster_scope);
             return host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
         }
         // Do not forward the node's own deletions: each group expires and evicts its own keys.
@@ -100,14 +107,17 @@ impl Shard {
             return;
         }
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
-        let is_local = args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
+        let is_fan_out = target == Placement::AllSlots;
+        let is_local =
+            !is_fan_out && args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
         // A delivery's slots are those at its start, so the catalog may already serve the slot again.
         let is_owned = target
             .slot()
             .is_some_and(|slot| self.catalog.owned_slots().contains(slot));
         // A command that is declined after a handover must queue behind those that were declined in its pause.
         let follows_pause = target.slot().is_some() && self.catalog.pause_count() > 0;
-        let may_return = is_owned || follows_pause || self.catalog.undecided_split().is_some();
+        let may_return =
+            is_fan_out || is_owned || follows_pause || self.catalog.undecided_split().is_some();
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),
             false => ForwardedCommand {
@@ -136,7 +146,14 @@ impl Shard {
         let mut ended: Vec<_> = self.waiting.waiters.iter().filter_map(misplaced).collect();
         ended.sort_unstable_by_key(|(id, _)| *id);
         for (id, target) in ended {
-            self.end_wait(id, unblock_reason(target), host);
+            self.end_wait(id, self.unblock_reason(target), host);
+        }
+    }
+
+    fn unblock_reason(&self, target: Placement) -> UnblockReason {
+        match target.is_unroutable() {
+            true => UnblockReason::Failed(placement_error(target, self.is_cluster_scope)),
+            false => UnblockReason::Moved(target),
         }
     }
 }
@@ -146,7 +163,9 @@ impl Shard {
     /// Tells the simulator the slot of a command that is about to run.
     pub(super) fn report_served_slot(&mut self, command: &Command<'_>) {
         use crate::raft::probe::{Guarantee, report};
-        if let Some(Placement::Slot(slot)) = placement_of(command, &mut self.spans) {
+        if let Some(Placement::Slot(slot)) =
+            placement_of(command, self.is_cluster_scope, &mut self.spans)
+        {
             let (group, index) = (self.catalog.group_id(), self.applied_index);
             let slot_epoch = self
                 .catalog
@@ -184,13 +203,6 @@ fn placement_of_waiter(waiter: &Waiter) -> Placement {
     let header = mutation::parse_header(&waiter.command);
     let args = header.and_then(|header| mutation::parse_args(&waiter.command, header, &mut spans));
     args.map_or(Placement::Anywhere, |args| placement(waiter.spec, args))
-}
-
-fn unblock_reason(target: Placement) -> UnblockReason {
-    match target.is_unroutable() {
-        true => UnblockReason::Failed(placement_error(target)),
-        false => UnblockReason::Moved(target),
-    }
 }
 
 /// Redirects a blocked client with `MOVED`. Replaces its client id with `INTERNAL_CLIENT`, so that the shard's reply is

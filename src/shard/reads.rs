@@ -126,7 +126,7 @@ impl Shard {
             version: 0,
         };
         if let Some(served) = self.catalog.served_slots()
-            && let Some(placement) = placement_of(&command, &mut self.spans)
+            && let Some(placement) = placement_of(&command, false, &mut self.spans)
             && !served.can_run(placement)
         {
             return self.reject_or_forward_misrouted(&command, placement, host);

@@ -117,6 +117,8 @@ pub struct Shard {
     cluster_version_if_replica: Option<u16>,
     /// The slots that this Raft group serves during the current delivery. `None` unless the cluster has several groups.
     pub(super) served_slots: Option<ServedSlots>,
+    /// Whether `keyspace-scope` was `cluster` at the start of the current delivery.
+    pub(super) is_cluster_scope: bool,
     /// Set after a fatal error, such as a command in the log that this version cannot run. The node must stop.
     pub(super) fatal_error: Option<String>,
 }
@@ -192,6 +194,7 @@ impl Shard {
             detached_pops: UnconfirmedPops::new(),
             cluster_version_if_replica: None,
             served_slots: None,
+            is_cluster_scope: false,
             fatal_error: None,
         }
     }
@@ -512,6 +515,7 @@ impl Shard {
                 .catalog
                 .has_active_source()
                 .then(|| self.catalog.version());
+            self.is_cluster_scope = self.catalog.is_cluster_scope();
             if self.served_slots.as_ref() != self.catalog.served_slots() {
                 self.served_slots = self.catalog.served_slots().cloned();
             }

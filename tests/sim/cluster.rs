@@ -40,6 +40,8 @@ pub struct ClusterSetup {
     pub split_parent_cohorts: &'static [usize],
     /// An operator moves slots between the groups, once all splits are complete.
     pub has_slot_moves: bool,
+    /// `keyspace-scope` is `cluster`, and a client checks the commands that cover all slots.
+    pub is_cluster_scope: bool,
     /// Replaces the random choice of where the faults of slot moves strike.
     pub move_ambush: Option<MoveAmbush>,
     pub cores: usize,
@@ -141,6 +143,7 @@ pub struct Cluster {
     pub has_changed_voters: Cell<bool>,
     pub entry_tracker: Rc<EntryTracker>,
     pub move_counts: Cell<MoveCounts>,
+    pub keyspace_check_count: Cell<u64>,
     /// The first invariant violation, which fails the run.
     pub violation: RefCell<Option<String>>,
 }
@@ -185,6 +188,7 @@ impl Cluster {
             has_changed_voters: Cell::new(false),
             entry_tracker,
             move_counts: Cell::default(),
+            keyspace_check_count: Cell::new(0),
             violation: RefCell::new(None),
         })
     }
@@ -269,6 +273,9 @@ impl Cluster {
         }
         if self.setup.has_eventually_consistent_db {
             line += " --eventual-databases 14";
+        }
+        if self.setup.is_cluster_scope {
+            line += " --keyspace-scope cluster";
         }
         if machine.is_witness {
             line += " --witness yes";

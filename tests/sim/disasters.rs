@@ -173,6 +173,7 @@ impl Disaster {
         global_clients.check_convergence().await?;
         cluster.violation.take().map_or(Ok(()), Err)?;
         Ok(RunStats {
+            keyspace_checks: 0,
             steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests: history.request_counts.get(),

@@ -22,8 +22,8 @@
 //! `QUORATE_SIM_STEPS=5000000 cargo test --features sim --test sim -- --ignored long_run`.
 //! For one seed with the nodes' logs:
 //! `QUORATE_SIM_SEED=17 QUORATE_SIM_LOG=debug cargo test --features sim --test sim -- --ignored replay_one_seed`.
-//! Add `QUORATE_SIM_SWARM=1`, `QUORATE_SIM_SPLITS=1`, `QUORATE_SIM_MOVES=1` or `QUORATE_SIM_DISASTERS=1` to run the
-//! seed as the module `swarm`, `splits`, `moving` or `disasters` does.
+//! Add `QUORATE_SIM_SWARM=1`, `QUORATE_SIM_SPLITS=1`, `QUORATE_SIM_MOVES=1`, `QUORATE_SIM_SCOPE=1` or
+//! `QUORATE_SIM_DISASTERS=1` to run the seed as the module `swarm`, `splits`, `moving`, `scope` or `disasters` does.
 //!
 //! Some real code does not run here: the log's files and the fjall storage engine (the module `disk` models their
 //! guarantees), the kernel's TCP (replaced by `rt::sim::net`), and the event loop's I/O on io_uring or epoll and client
@@ -62,6 +62,7 @@ mod reply;
 )]
 mod run;
 mod scenarios;
+mod scope;
 mod seeds;
 mod splits;
 mod splitting;

@@ -422,7 +422,7 @@ fn move_seeds_pass_in_a_long_run() {
 }
 
 /// Two groups of three that exchange slots, without faults.
-fn two_groups(seed: u64) -> Plan {
+pub fn two_groups(seed: u64) -> Plan {
     let mut plan = Plan::three_nodes(seed, &[]);
     (
         plan.setup.nodes,

@@ -61,6 +61,8 @@ pub struct RunStats {
     pub completed_splits: usize,
     pub aborted_splits: usize,
     pub moves: MoveCounts,
+    /// The number of replies to keyspace-wide commands that were checked.
+    pub keyspace_checks: u64,
 }
 
 impl Plan {
@@ -80,6 +82,7 @@ impl Plan {
             groups: 1,
             split_parent_cohorts: &[],
             has_slot_moves: false,
+            is_cluster_scope: false,
             move_ambush: None,
             cores,
             has_dedicated_raft_core,
@@ -121,6 +124,7 @@ impl Plan {
                 groups: 1,
                 split_parent_cohorts: &[],
                 has_slot_moves: false,
+                is_cluster_scope: false,
                 move_ambush: None,
                 cores: 1,
                 has_dedicated_raft_core: false,
@@ -280,6 +284,7 @@ and: {other}"
                 .sum::<usize>()
                 / 3,
             moves: cluster.move_counts.get(),
+            keyspace_checks: cluster.keyspace_check_count.get(),
         })
     }
 }

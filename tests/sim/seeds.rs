@@ -334,6 +334,7 @@ fn replay_one_seed() {
     let plan = match env_number("QUORATE_SIM_SWARM", 0) {
         0 if env_number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),
         0 if env_number("QUORATE_SIM_MOVES", 0) > 0 => moving::plan(seed),
+        0 if env_number("QUORATE_SIM_SCOPE", 0) > 0 => crate::scope::plan(seed),
         0 if env_number("QUORATE_SIM_DISASTERS", 0) > 0 => disasters::plan(seed),
         0 => plan(seed),
         _ => swarm::plan(seed),

@@ -83,6 +83,9 @@ impl SplitDriver {
             self.spawn_pipelines(machine.number, u64::MAX, 800);
         }
         self.spawn(self.global_clients.clone().run());
+        if self.cluster.setup.is_cluster_scope {
+            self.spawn(crate::scope::run_client(self.clone()));
+        }
         if self.cluster.setup.has_slot_moves {
             moving::start(&self);
         }

@@ -13,6 +13,7 @@ use futures::future::{Either, select};
 use crate::base::config::Consistency;
 use crate::base::limits::DATABASES;
 use crate::base::sync::block_on;
+use crate::command::session::TOOL_CLIENT_NAME;
 use crate::raft::Role;
 use crate::server::inprocess::{Error, Reply};
 
@@ -174,6 +175,9 @@ impl Node {
 async fn probe_database(session: &Session, db: usize) -> Result<(), Error> {
     let select = session.execute(["SELECT", &db.to_string()]);
     select.ignoring_renames().await?;
+    // Under this name, `DBSIZE` does not depend on other groups.
+    let name = session.execute(["CLIENT", "SETNAME", TOOL_CLIENT_NAME]);
+    name.ignoring_renames().await?;
     session.execute(["DBSIZE"]).ignoring_renames().await?;
     Ok(())
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use crate::api::embed::{Call, Error, Reply, Session};
-use crate::command::session::TOOL_CLIENT_NAME;
 use crate::data::acl::{DEFAULT_USER_NAME, Password, Permission, User};
 
 use super::auth::{ClaimedIdentity, Credentials};
@@ -148,14 +147,25 @@ impl<'s> HttpSession<'s> {
         }
     }
 
-    /// Sets the client name that quorate's own tools use. `RAFT SPLIT` requires `FORCE` once clients have sent commands
-    /// whose behaviour a split of the Raft group would change; commands sent under this name are exempt.
-    pub async fn identify_as_builtin_tool(&self) {
-        let name = self
-            .session
-            .execute_freely(["CLIENT", "SETNAME", TOOL_CLIENT_NAME]);
-        // Ignore a failure: its only effect is that the session's commands are not exempt.
-        let _ = name.ignoring_renames().await;
+    /// Sets the client name, by which the server recognizes quorate's own tools and console.
+    pub async fn set_name(&self, name: &str) -> Result<(), HttpError> {
+        let call = self.session.execute_freely(["CLIENT", "SETNAME", name]);
+        call.ignoring_renames().await?;
+        Ok(())
+    }
+
+    /// Whether the cluster is partitioned, and `keyspace-scope` is `cluster`.
+    pub async fn answers_for_other_groups(&self) -> Result<bool, HttpError> {
+        let call = self.session.execute_freely(["INFO", "cluster"]);
+        let reply = call.ignoring_renames().await?;
+        let has_line = |wanted: &str| {
+            reply
+                .as_str()
+                .unwrap_or_default()
+                .lines()
+                .any(|line| line == wanted)
+        };
+        Ok(has_line("cluster_keyspace_scope:cluster") && !has_line("cluster_owned_slots:0-16383"))
     }
 
     /// Executes a command as the user.

@@ -45,6 +45,18 @@ pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 /// The maximum number of keys in one step of an incremental scan over the whole keyspace: about a millisecond of work.
 pub const KEYSPACE_WALK_STEP_KEYS_MAX: u64 = 2000;
 
+/// The fewest keys that a shard visits for one `SCAN` of the whole cluster, unless `COUNT` is lower. The scan advances
+/// only as far as its slowest shard, which with fewer keys and many shards would be almost nowhere.
+pub const CLUSTER_SCAN_SHARD_KEYS_MIN: usize = 4;
+
+/// How long `INFO` with several sections waits for the key counts of all groups. Clients send it to connect, and
+/// operators to diagnose an outage, so it must not wait for a quorum.
+pub const INFO_KEY_COUNTS_TIMEOUT_MS: u64 = 250;
+
+/// A group that stores keys of other groups is counted in slices of up to 8,000 keys per shard. `INFO` with several
+/// sections pays for at most 2 to the power of this many, because monitoring sends it to every node.
+pub const INFO_KEY_COUNTS_PREFIX_BITS_MAX: u8 = 3;
+
 /// After a split, each group deletes the keys of the slots that it does not own, in steps. One step visits this many
 /// keys. That takes about 50 us, during which requests wait.
 pub const SLOT_CLEANUP_STEP_KEYS: usize = 256;

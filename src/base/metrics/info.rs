@@ -83,6 +83,12 @@ pub fn needs_command_stats(sections: &[String]) -> bool {
     sections.iter().any(|name| names.contains(&name.as_str()))
 }
 
+/// Whether [`render_info`] writes the section `keyspace` for these lower-case section names.
+pub fn has_keyspace_section(sections: &[String]) -> bool {
+    let names = ["all", "default", "everything", "keyspace"];
+    sections.is_empty() || sections.iter().any(|name| names.contains(&name.as_str()))
+}
+
 /// A buffer of `name:value` lines.
 pub(super) struct InfoWriter(String);
 

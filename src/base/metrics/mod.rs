@@ -37,7 +37,7 @@ pub use events::{COMMAND_EVENT, FAST_COMMAND_EVENT, LOG_WRITE_EVENT, LatencyEven
 pub use exposition::render_prometheus;
 pub use histogram::Histogram;
 pub use hot_keys::{HeavyKeys, heaviest_keys};
-pub use info::{format_human_bytes, needs_command_stats, render_info};
+pub use info::{format_human_bytes, has_keyspace_section, needs_command_stats, render_info};
 pub use iteration::IterationBudget;
 pub use rate::{Rate, Rates};
 pub use snapshot::{

@@ -381,6 +381,10 @@ pub(super) fn write_cluster(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) 
 }
 
 pub(super) fn write_keyspace(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    if let Some(reason) = &snapshot.keyspace_error {
+        // Clients take a value with a comma for a list.
+        lines.add("keyspace_error", reason.replace(',', ";"));
+    }
     for database in snapshot
         .keyspace
         .iter()

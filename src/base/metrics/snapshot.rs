@@ -39,6 +39,8 @@ pub struct MetricsSnapshot {
     pub latency_events: LatencyEvents,
     /// Key statistics for each database. `INFO` omits empty databases.
     pub keyspace: Vec<KeyspaceInfo>,
+    /// Why the keys of a partitioned cluster could not be counted, in which case `keyspace` is empty.
+    pub keyspace_error: Option<String>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -231,6 +233,21 @@ pub struct KeyspaceInfo {
     pub ttl_ms_sum: u128,
     /// Hashes with at least one field that expires.
     pub volatile_hashes: u64,
+}
+
+impl KeyspaceInfo {
+    /// Adds these counts to `sums`, which is indexed by database.
+    pub fn add_to(&self, sums: &mut Vec<KeyspaceInfo>) {
+        if sums.len() <= self.database {
+            sums.resize(self.database + 1, KeyspaceInfo::default());
+        }
+        let sum = &mut sums[self.database];
+        sum.database = self.database;
+        sum.keys += self.keys;
+        sum.expires += self.expires;
+        sum.ttl_ms_sum += self.ttl_ms_sum;
+        sum.volatile_hashes += self.volatile_hashes;
+    }
 }
 
 impl CpuInfo {

@@ -103,10 +103,13 @@ pub struct ReplconfOptions {
 /// Redis rejects the option, and the quorate release at commit `1286908` replies `OK`.
 pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 
-/// The client name that quorate's own tools and web console set. `RAFT SPLIT` requires `FORCE` if clients have sent
-/// commands that would behave differently once the slots are split between Raft groups. These tools support several
-/// groups, so their commands are exempt from that check.
+/// The client name that quorate's own tools set. They visit each Raft group themselves, so their commands have the
+/// `keyspace-scope` `group`, and do not count against `RAFT SPLIT`.
 pub const TOOL_CLIENT_NAME: &str = "quorate-tool";
+
+/// The client name of the web console's key list. It says which slots it covers, so it does not count against
+/// `RAFT SPLIT` either.
+pub const CONSOLE_CLIENT_NAME: &str = "quorate-console";
 
 /// The mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -218,6 +221,10 @@ impl Session {
     /// Whether the client is one of quorate's own tools; see [`TOOL_CLIENT_NAME`].
     pub fn is_quorate_tool(&self) -> bool {
         self.name == TOOL_CLIENT_NAME.as_bytes()
+    }
+
+    pub fn is_console(&self) -> bool {
+        self.name == CONSOLE_CLIENT_NAME.as_bytes()
     }
 
     /// The library that `CLIENT SETINFO` has named. Frameworks add their own name in parentheses.

@@ -49,6 +49,10 @@ impl ScanOrderRange {
         u32::try_from(end).ok()
     }
 
+    pub fn prefix_bits(self) -> u8 {
+        self.prefix_bits
+    }
+
     /// Encodes the range as one integer.
     pub fn to_u64(self) -> u64 {
         u64::from(self.prefix_bits) << 32 | u64::from(self.prefix)

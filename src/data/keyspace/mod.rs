@@ -25,6 +25,7 @@ mod dirty_keys;
 mod entry;
 mod expiry;
 mod export;
+mod key_counts;
 mod lent_key;
 mod prefetch;
 mod propagation;

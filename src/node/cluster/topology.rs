@@ -60,6 +60,8 @@ pub struct Topology {
     pub newly_split_group: Option<u16>,
     /// Checksum of the shared catalog (the settings, users and scripts that all groups have in common).
     pub catalog_digest: u64,
+    /// `keyspace-scope` is `cluster`.
+    pub is_cluster_scope: bool,
 }
 
 impl GroupView {
@@ -114,6 +116,14 @@ impl Topology {
         groups
     }
 
+    /// The topology as if this node's group were the only one.
+    pub fn as_one_shard(&self) -> Topology {
+        let mut topology = self.clone();
+        topology.others.clear();
+        topology.local.slots = SlotSet::all();
+        topology
+    }
+
     /// Whether every group without a known leader lacks one only because of a recent split. Commands for such groups
     /// wait instead of failing.
     pub fn are_missing_leaders_due_to_split(&self, view: &ClusterView) -> bool {
@@ -165,6 +175,15 @@ impl Topology {
                     .map_or(String::new(), |slots| slots.to_string()),
             ),
             ("split_undecided", flag(self.is_split_undecided)),
+            (
+                "keyspace_scope",
+                if self.is_cluster_scope {
+                    "cluster"
+                } else {
+                    "group"
+                }
+                .into(),
+            ),
             ("forming", flag(self.is_bootstrapping)),
             ("unowned_keys", flag(self.has_unowned_keys)),
             ("catalog_revision", self.local.revision.to_string()),

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, ServedSlots};
 use crate::command::session::Session;
-use crate::command::{Route, Sha, Spec};
+use crate::command::{Sha, Spec, is_keyspace_wide};
 use crate::node::groups::Routes;
 use crate::node::groups::usage::{CoreCommandCounts, PartitioningStats, SplitImpact};
 use crate::shard::ForwardedCommand;
@@ -81,22 +81,17 @@ impl RoutingState {
         name: &'static str,
         session: &Session,
     ) {
-        if !session.is_quorate_tool() {
+        if !session.is_quorate_tool() && !session.is_console() {
             self.split_impact_counts.record(kind, name, &self.usage);
         }
     }
 
-    /// Counts a command such as `SCAN`, which after a split would cover only the keys of this node's group. `DBSIZE` is
-    /// exempt, since monitoring sends it.
+    /// Counts a command such as `SCAN` under `name`, since after a split it could cover only the keys of this node's
+    /// group. `DBSIZE` is exempt outside a transaction, since monitoring sends it.
     #[inline]
-    pub fn record_if_keyspace_wide(&mut self, spec: &Spec, session: &Session) {
-        if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_))
-            && matches!(
-                spec.name,
-                "scan" | "keys" | "randomkey" | "flushdb" | "flushall"
-            )
-        {
-            self.record_split_impact(SplitImpact::PerGroup, spec.name, session);
+    pub fn record_if_keyspace_wide(&mut self, spec: &Spec, name: &'static str, session: &Session) {
+        if is_keyspace_wide(spec) && name != "dbsize" {
+            self.record_split_impact(SplitImpact::PerGroup, name, session);
         }
     }
 

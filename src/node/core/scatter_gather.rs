@@ -106,6 +106,10 @@ pub enum CoreRequest {
     ChangeCluster(ClusterChange),
     /// Raft core: run `RAFT MOVE`, `RETIRE` or `SLOTSIZES`.
     Move(crate::node::groups::moves::MoveCommand),
+    /// Raft core: count the keys of all groups.
+    CountKeys {
+        may_wait: bool,
+    },
     /// A request to this core's part of the eventually consistent databases.
     Eventual(eventual::ReplicaRequest),
     /// To the core that owns the slot: list the keys in the slot, or count them if `keys_max` is `None`.
@@ -133,6 +137,8 @@ pub enum CoreResponse {
     /// The number of other nodes that have acknowledged the connection's writes.
     Acks(usize),
     Keys(Vec<Vec<u8>>),
+    /// The keys of all groups, by database.
+    KeyCounts(Result<Vec<KeyspaceInfo>, Error>),
     Subscriptions(ChannelCounts),
     Eventual(eventual::ReplicaResponse),
     Sync(SyncOutput),
@@ -294,6 +300,8 @@ pub enum Continuation {
     ShutdownAbort,
     LastSave,
     Cluster(ClusterQuery),
+    /// Like `Cluster`, as if this node's group owned all slots.
+    ClusterAsOneShard(ClusterQuery),
     /// `ROLE` while the cluster replicates from an external server (`REPLICAOF`).
     ReplicaRole,
     /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`

@@ -45,6 +45,14 @@ impl Engine {
         if let Some(raft) = &self.raft {
             raft.on_catalog_change(&catalog);
         }
+        // A Redis replica would go on with the keys of this group alone. Its next `PSYNC` is refused.
+        if let Some(raft) = &self.raft
+            && catalog.is_partitioned()
+            && catalog.is_cluster_scope()
+            && !self.catalog.is_cluster_scope()
+        {
+            raft.state_machine.replicas.force_full_resync();
+        }
         self.catalog = catalog;
         let (has_new_served_slots, has_new_owned_slots) =
             self.outbox.routing.on_catalog_change(&self.catalog);

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::slot::Placement;
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
-use crate::node::groups::ForwardedCommandReply;
+use crate::node::groups::{ForwardedCommandReply, NO_PEER_PORT_ERROR};
 use crate::shard::{ForwardedCommand, Shard};
 
 impl Engine {
@@ -33,8 +34,7 @@ impl Engine {
             return groups.queue_for_forwarding(forwards, is_overdue);
         }
         let refuse = |forward: ForwardedCommand| {
-            let text = "CLUSTERDOWN this node has no peer port to reach other groups";
-            ForwardedCommandReply::local_error(forward.caller, &text)
+            ForwardedCommandReply::local_error(forward.caller, &NO_PEER_PORT_ERROR)
         };
         self.send_forwarded_replies_to_cores(forwards.into_iter().map(refuse).collect());
     }
@@ -80,6 +80,7 @@ impl Engine {
             is_local_error,
             has_timed_out,
             write_position,
+            fan_out_write_positions,
             ..
         } in replies
         {
@@ -91,8 +92,10 @@ impl Engine {
                 reply = format!("-{}\r\n", self.refusal_error(text.trim_end()).0).into();
             }
             let mut client = clients.client(caller.client);
-            if let (Some(client), Some((group, index))) = (&mut client, write_position) {
-                client.forwarding.record_write(group, index);
+            if let Some(client) = &mut client {
+                for (group, index) in write_position.into_iter().chain(fan_out_write_positions) {
+                    client.forwarding.record_write(group, index);
+                }
             }
             self.outbox
                 .pops
@@ -102,7 +105,7 @@ impl Engine {
     }
 
     /// Takes the returned commands that end their connection's pipeline out of `replies`, and queues them again. No later
-    /// request can have run ahead of those.
+    /// request can have run ahead of those. A command on all slots must not run ahead of an earlier one either.
     #[cold]
     fn requeue_returned_commands(
         &mut self,
@@ -117,14 +120,19 @@ impl Engine {
                 && let end = first_requeued_seqs
                     .entry(one.caller.client)
                     .or_insert(client.next_reply_seq())
-                && let Some(command) = one
-                    .returned_command
-                    .take_if(|_| one.caller.seq.wrapping_add(1) == *end)
+                && let Some(command) = one.returned_command.take_if(|command| {
+                    one.caller.seq.wrapping_add(1) == *end
+                        && (command.placement != Placement::AllSlots
+                            || client.has_one_request_in_flight())
+                })
             {
                 *end = one.caller.seq;
                 // Holds back new requests, even if this core has not seen the pause.
                 client.forwarding.slot_change_count_when_routed =
                     routing.slot_change_count.wrapping_sub(1);
+                if command.placement == Placement::AllSlots {
+                    client.start_blocking_command(0);
+                }
                 requeued.push(*command);
             } else {
                 answered.push(one);

@@ -10,6 +10,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS};
+use crate::base::slot::Placement;
 use crate::command::group_split::CATALOG_REVISION_ID;
 use crate::command::mutation;
 use crate::net::resp::Protocol;
@@ -30,11 +31,21 @@ type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
 impl Groups {
     /// Queues commands for other groups. [`Groups::send_pending_calls`] sends them.
-    pub fn queue_for_forwarding(&self, commands: Vec<ForwardedCommand>, is_overdue: bool) {
-        let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.group_map.borrow());
+    pub fn queue_for_forwarding(
+        self: &Rc<Self>,
+        commands: Vec<ForwardedCommand>,
+        is_overdue: bool,
+    ) {
         let now_ms = clock::monotonic_ms();
         for command in commands {
-            forwarder.push(command, is_overdue, &map, now_ms);
+            if command.placement == Placement::AllSlots {
+                self.start_fan_out(command, is_overdue);
+            } else {
+                let map = self.cluster.group_map.borrow();
+                self.forwarder
+                    .borrow_mut()
+                    .push(command, is_overdue, &map, now_ms);
+            }
         }
     }
 
@@ -46,7 +57,11 @@ impl Groups {
 
     #[inline]
     pub fn take_replies(&self) -> Vec<ForwardedCommandReply> {
-        self.forwarder.borrow_mut().take_replies()
+        let mut replies = self.forwarder.borrow_mut().take_replies();
+        if !replies.is_empty() {
+            self.pending_parts.take_own_replies(&mut replies);
+        }
+        replies
     }
 
     /// Starts every RPC that is ready to be sent, and any split maintenance that is due. Called once per event loop

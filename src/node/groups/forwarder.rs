@@ -45,6 +45,8 @@ pub struct ForwardedCommandReply {
     pub has_timed_out: bool,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
     pub write_position: Option<(u16, u64)>,
+    /// The same for each group of a write that ran in several.
+    pub fan_out_write_positions: Vec<(u16, u64)>,
     /// The command, if its group has declined it and then served its slot again. Its connection's core queues it again
     /// unless a later request may have overtaken it; only then does the client get `reply`.
     pub returned_command: Option<Box<ForwardedCommand>>,
@@ -58,7 +60,19 @@ impl ForwardedCommandReply {
             is_local_error: true,
             has_timed_out: false,
             write_position: None,
+            fan_out_write_positions: Vec::new(),
             returned_command: None,
+        }
+    }
+
+    /// Returns a declined command to its connection's core; see [`ForwardedCommandReply::returned_command`].
+    pub(super) fn returned(command: ForwardedCommand, error: &str) -> ForwardedCommandReply {
+        ForwardedCommandReply {
+            returned_command: Some(Box::new(ForwardedCommand {
+                returned_by_group: None,
+                ..command
+            })),
+            ..ForwardedCommandReply::local_error(command.caller, &error)
         }
     }
 }
@@ -191,16 +205,6 @@ impl QueuedCommand {
         }
     }
 
-    fn into_returned_reply(self) -> ForwardedCommandReply {
-        ForwardedCommandReply {
-            returned_command: Some(Box::new(ForwardedCommand {
-                returned_by_group: None,
-                ..self.forwarded_command
-            })),
-            ..ForwardedCommandReply::local_error(self.forwarded_command.caller, &OVERTAKEN_ERROR)
-        }
-    }
-
     fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
         ForwardedCommandReply::local_error(self.forwarded_command.caller, text)
     }
@@ -272,6 +276,11 @@ impl Forwarder {
 
     pub fn has_work(&self) -> bool {
         self.needs_poll || !self.replies.is_empty()
+    }
+
+    /// Queues a reply that was not produced by a call.
+    pub fn push_reply(&mut self, reply: ForwardedCommandReply) {
+        self.replies.push(reply);
     }
 
     pub fn take_replies(&mut self) -> Vec<ForwardedCommandReply> {
@@ -365,7 +374,10 @@ impl Forwarder {
                 continue;
             }
             if item.may_be_overtaken(group, map) {
-                self.replies.push(item.into_returned_reply());
+                self.replies.push(ForwardedCommandReply::returned(
+                    item.forwarded_command,
+                    OVERTAKEN_ERROR,
+                ));
                 continue;
             }
             if command.is_empty() {
@@ -431,6 +443,7 @@ impl Forwarder {
                     is_local_error: false,
                     has_timed_out: false,
                     write_position: (!caller.is_read).then_some((target.group, index)),
+                    fan_out_write_positions: Vec::new(),
                     returned_command: None,
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),

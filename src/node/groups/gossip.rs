@@ -153,6 +153,7 @@ impl Groups {
                 || catalog.awaited_split().is_some(),
             newly_split_group: map.newly_split_group(),
             catalog_digest,
+            is_cluster_scope: catalog.is_cluster_scope(),
             local,
             others,
         }

@@ -56,6 +56,7 @@
 mod caller;
 mod calls;
 mod decision;
+mod fan_out;
 pub mod fence;
 mod forwarder;
 #[cfg(test)]
@@ -102,6 +103,8 @@ use gossip::Gossip;
 pub use gossip::{GROUP_MAP_KEY, Routes, load_stored_map};
 use usage::PartitioningStats;
 
+pub const NO_PEER_PORT_ERROR: &str = "CLUSTERDOWN this node has no peer port to reach other groups";
+
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -121,6 +124,7 @@ pub struct Groups {
     /// The number of Redis replicas that are attached to this node with `PSYNC`.
     redis_replica_count: Cell<usize>,
     forwarder: RefCell<Forwarder>,
+    pending_parts: fan_out::PendingParts,
     gossip: Gossip,
     split_lock: TaskLock,
     maintenance_lock: TaskLock,
@@ -168,6 +172,7 @@ impl Groups {
             usage: RefCell::default(),
             redis_replica_count: Cell::new(0),
             forwarder: RefCell::default(),
+            pending_parts: fan_out::PendingParts::default(),
             split_lock: TaskLock::default(),
             maintenance_lock: TaskLock::default(),
             urgent_maintenance_lock: TaskLock::default(),

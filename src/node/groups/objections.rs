@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::command::{by_name, is_keyspace_wide};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
 use crate::raft::{Member, MemberState, MembershipChangeError, PeerCall};
@@ -64,7 +65,7 @@ impl Groups {
     pub(super) fn local_split_objection(&self) -> Option<String> {
         let usage = self.usage.borrow();
         let mut objections = Vec::new();
-        for (kind, what, advice) in [
+        for (kind, what, remedy) in [
             (
                 SplitImpact::CrossSlot,
                 "has recently run commands that a partitioned cluster refuses",
@@ -78,12 +79,21 @@ impl Groups {
             (
                 SplitImpact::SlotMap,
                 "has cluster clients that would not learn of the new group",
-                " unless every node has follower-mode redirect",
+                "every node has follower-mode redirect or ",
             ),
         ] {
-            let names = usage.commands_at_risk(kind);
-            if !names.is_empty() {
-                objections.push(format!("{what} ({}){advice}", names.join(", ")));
+            let (covered, others): (Vec<&str>, Vec<&str>) = usage
+                .commands_at_risk(kind)
+                .into_iter()
+                .partition(|name| works_in_cluster_scope(kind, name));
+            if !others.is_empty() {
+                objections.push(format!("{what} ({})", others.join(", ")));
+            }
+            if !covered.is_empty() && !self.catalog().is_cluster_scope() {
+                let names = covered.join(", ");
+                objections.push(format!(
+                    "{what} ({names}) unless {remedy}keyspace-scope is cluster"
+                ));
             }
         }
         if self.redis_replica_count.get() > 0 {
@@ -153,6 +163,15 @@ impl Groups {
                 _ => return Ok(None),
             }
         }
+    }
+}
+
+/// Whether `keyspace-scope cluster` keeps the use `name` working after a split.
+fn works_in_cluster_scope(kind: SplitImpact, name: &str) -> bool {
+    match kind {
+        SplitImpact::CrossSlot => false,
+        SplitImpact::PerGroup => by_name(name.as_bytes()).is_some_and(is_keyspace_wide),
+        SplitImpact::SlotMap => true,
     }
 }
 

@@ -23,6 +23,9 @@ pub enum SplitImpact {
     SlotMap,
 }
 
+/// The name under which a command such as `SCAN` is counted inside a transaction.
+pub const KEYSPACE_WIDE_IN_TRANSACTION: &str = "all-keys-in-multi";
+
 /// Each [`SplitImpact`], with the name that its `INFO` fields use.
 const IMPACT_NAMES: [(SplitImpact, &str); 3] = [
     (SplitImpact::CrossSlot, "crossslot"),

@@ -41,7 +41,7 @@ impl KeyspaceWalk {
         let start = self.slice.and_then(ScanOrderRange::end);
         self.slice = start.map(|start| ScanOrderRange::starting_at(start, self.prefix_bits));
         // A slice whose start is not aligned to the requested size is smaller, so read back its actual prefix length.
-        self.prefix_bits = self.slice.map_or(0, |slice| (slice.to_u64() >> 32) as u8);
+        self.prefix_bits = self.slice.map_or(0, ScanOrderRange::prefix_bits);
     }
 }
 

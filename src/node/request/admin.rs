@@ -9,7 +9,9 @@ use crate::features::eventual;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
 use crate::net::tls;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
+use crate::node::core::scatter_gather::{
+    Continuation, CoreRequest, CoreResponse, Gather, to_each_core,
+};
 use crate::node::raft_core::SaveKind;
 use crate::rt;
 use crate::shard::Caller;
@@ -89,7 +91,24 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         true => CoreRequest::Report,
         false => CoreRequest::ReportWithoutCommandStats,
     };
-    engine.query_all_cores(client, request.id, query, Continuation::Info(sections))
+    let counts_all_groups =
+        engine.answers_for_other_groups(client) && metrics::has_keyspace_section(&sections);
+    if counts_all_groups && client.has_ordered_request_in_flight() {
+        return Flow::Retry;
+    }
+    let count = CoreRequest::CountKeys {
+        may_wait: sections == ["keyspace"],
+    };
+    let count = counts_all_groups.then_some((engine.layout.raft_core, count));
+    let requests = to_each_core(0..engine.layout.cores, query).chain(count);
+    let to = (request.id, client.reserve_remote_reply());
+    engine.scatter_gather.scatter(
+        &mut engine.outbox.mailbox,
+        to,
+        Continuation::Info(sections),
+        requests,
+    );
+    Flow::Continue
 }
 
 /// `CONFIG REWRITE`

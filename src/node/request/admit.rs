@@ -423,10 +423,7 @@ impl Engine {
     /// Only its requests for an eventually consistent database are held back. If they went through the log, they would
     /// reach the Raft-replicated database with the same number, which is otherwise hidden.
     fn lacks_catalog(&self, client: &Client, spec: &Spec) -> bool {
-        if self.catalog.is_initialized()
-            || !self.status.has_peers()
-            || is_allowed_while_loading(spec)
-        {
+        if self.catalog.is_initialized() || is_allowed_while_loading(spec) {
             return false;
         }
         let session = &client.session;

@@ -1,6 +1,6 @@
 //! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the core that runs Raft or the core that owns a shard.
 
-use crate::base::slot::{SLOTS, shard_of, slot_of};
+use crate::base::slot::{Placement, SLOTS, shard_of, slot_of};
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::net::resp::{Error, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
@@ -86,12 +86,17 @@ fn reply_with_slot_map(
 ) -> Flow {
     let routing = &mut engine.outbox.routing;
     routing.record_split_impact(SplitImpact::SlotMap, request.spec.name, &client.session);
-    engine.query_raft_core(
-        client,
-        request.id,
-        CoreRequest::Members,
-        Continuation::Cluster(query),
-    )
+    query_shards(engine, client, request.id, query)
+}
+
+/// Answers a query about the cluster's shards. Under `keyspace-scope cluster` there is one, or a cluster client would send
+/// `SCAN` to each group and get every key from each.
+fn query_shards(engine: &mut Engine, client: &mut Client, id: u64, query: ClusterQuery) -> Flow {
+    let continuation = match engine.has_cluster_scope(client) {
+        true => Continuation::ClusterAsOneShard(query),
+        false => Continuation::Cluster(query),
+    };
+    engine.query_raft_core(client, id, CoreRequest::Members, continuation)
 }
 
 /// `ROLE`. While the cluster replicates from an external server, the reply needs the state of that replication link,
@@ -110,8 +115,7 @@ fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 /// `CLUSTER REPLICAS node-id`
 fn replicas(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let query = ClusterQuery::ClusterReplicas(parse_node_id(request.args.get(2)));
-    let continuation = Continuation::Cluster(query);
-    engine.query_raft_core(client, request.id, CoreRequest::Members, continuation)
+    query_shards(engine, client, request.id, query)
 }
 
 /// `RAFT SNAPSHOT`
@@ -193,6 +197,13 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     };
     if client.has_ordered_request_in_flight() {
         return Flow::Retry;
+    }
+    if engine.answers_for_other_groups(client) {
+        if engine.must_wait_to_forward(client, Placement::AllSlots) {
+            return Flow::Retry;
+        }
+        engine.forward(client, request, Placement::AllSlots, (false, None));
+        return Flow::Continue;
     }
     let core_request = CoreRequest::SlotKeys {
         db: client.session.db,

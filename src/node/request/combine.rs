@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use crate::base::clock;
 use crate::base::metrics::{
-    self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, MetricsSnapshot, ServerInfo,
+    self, CommandStats, CpuInfo, Fields, MemoryInfo, MetricsSnapshot, ServerInfo,
 };
 use crate::client::{
     Clients, SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
@@ -121,9 +121,7 @@ impl Engine {
         let total = sum_counts(responses);
         let snapshot = || self.merge_reports(responses);
         match &gather.continuation {
-            Continuation::Info(sections) => {
-                Reply::Verbatim(metrics::render_info(sections, &snapshot()))
-            }
+            Continuation::Info(sections) => self.info_reply(sections, responses),
             Continuation::MemoryStats => memory::stats(&snapshot()),
             Continuation::MemoryDoctor => memory::doctor(&snapshot()),
             Continuation::LatencyDoctor => {
@@ -175,12 +173,8 @@ impl Engine {
                 Some(CoreResponse::Reply(reply)) => reply.clone(),
                 _ => Reply::Null,
             },
-            Continuation::Cluster(query) => match responses.first() {
-                Some(CoreResponse::Cluster(view, topology)) => {
-                    query.reply(view, topology, &self.status, clock::now_ms())
-                }
-                _ => Reply::Null,
-            },
+            Continuation::Cluster(query) => self.cluster_reply(query, responses, false),
+            Continuation::ClusterAsOneShard(query) => self.cluster_reply(query, responses, true),
             Continuation::ReplicaRole => self.role_reply(responses).unwrap_or(Reply::Null),
             Continuation::Sentinel(query) => match responses.first() {
                 Some(CoreResponse::Cluster(view, _)) => {
@@ -200,6 +194,40 @@ impl Engine {
             // The other continuations are completed in `on_core_response`.
             _ => Reply::Null,
         }
+    }
+
+    fn cluster_reply(
+        &self,
+        query: &ClusterQuery,
+        responses: &[CoreResponse],
+        as_one_shard: bool,
+    ) -> Reply<'static> {
+        let Some(CoreResponse::Cluster(view, topology)) = responses.first() else {
+            return Reply::Null;
+        };
+        let one_shard = as_one_shard.then(|| topology.as_one_shard());
+        query.reply(
+            view,
+            one_shard.as_ref().unwrap_or(topology),
+            &self.status,
+            clock::now_ms(),
+        )
+    }
+
+    fn info_reply(&self, sections: &[String], responses: &[CoreResponse]) -> Reply<'static> {
+        let mut snapshot = self.merge_reports(responses);
+        match payloads!(KeyCounts in responses).next() {
+            None => {}
+            Some(Ok(counts)) => snapshot.keyspace.clone_from(counts),
+            Some(Err(error)) if sections == ["keyspace"] => {
+                return Reply::Error(self.refusal_error(&error.0));
+            }
+            Some(Err(error)) => {
+                snapshot.keyspace.clear();
+                snapshot.keyspace_error = Some(error.0.to_string());
+            }
+        }
+        Reply::Verbatim(metrics::render_info(sections, &snapshot))
     }
 
     /// Builds the `ROLE` reply from the report of the core that runs Raft.
@@ -252,7 +280,9 @@ impl Engine {
             let fields = report.eventual_sync_info_fields.iter().cloned();
             snapshot.eventual.extend(fields);
             used_bytes = used_bytes.min(report.used_bytes);
-            add_key_counts(&mut snapshot.keyspace, &report.keyspace);
+            for counts in &report.keyspace {
+                counts.add_to(&mut snapshot.keyspace);
+            }
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
@@ -428,21 +458,6 @@ fn command_log_reply(responses: &[CoreResponse], count: usize) -> Reply<'static>
             })
             .collect(),
     )
-}
-
-/// Adds one shard's per-database key counts to `sums`, which is indexed by database.
-fn add_key_counts(sums: &mut Vec<KeyspaceInfo>, shard: &[KeyspaceInfo]) {
-    for info in shard {
-        if sums.len() <= info.database {
-            sums.resize(info.database + 1, KeyspaceInfo::default());
-        }
-        let sum = &mut sums[info.database];
-        sum.database = info.database;
-        sum.keys += info.keys;
-        sum.expires += info.expires;
-        sum.ttl_ms_sum += info.ttl_ms_sum;
-        sum.volatile_hashes += info.volatile_hashes;
-    }
 }
 
 fn fill_process_memory_info(memory: &mut MemoryInfo, peak_bytes: u64) {

@@ -71,6 +71,11 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
             Ok(Reply::Ok)
         }
         (b"digest", 2) => {
+            if let Some(error) =
+                engine.single_group_error(client, "DEBUG DIGEST", "use quorate compare")
+            {
+                return reply_now(client, Err(error));
+            }
             let spans = [Span { start: 0, end: 0 }];
             return run_internal(engine, client, request, DIGEST_ID, Args::new(b"", &spans));
         }

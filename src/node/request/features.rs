@@ -138,6 +138,10 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     if !client.is_idle() {
         return Flow::Retry;
     }
+    let alternative = "use quorate backup or quorate export";
+    if let Some(error) = engine.single_group_error(client, &spec.name.to_uppercase(), alternative) {
+        return reply_now(client, Err(error));
+    }
     match SyncRequest::parse(
         spec.name == "psync",
         args,

@@ -31,6 +31,7 @@ mod read;
 mod report;
 mod routing;
 mod save;
+mod scope;
 mod script;
 mod sentinel;
 mod session;

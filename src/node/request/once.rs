@@ -52,7 +52,7 @@ impl Engine {
         client.session.last_command = spec.name;
         let target = placement(spec, args).combine(Placement::Slot(slot_of(once.key)));
         let is_local = self.runs_in_local_group(target);
-        if let Some(error) = self.routing_error(target).filter(|_| !is_local) {
+        if let Some(error) = self.routing_error(client, target).filter(|_| !is_local) {
             return self.refuse(client, error);
         }
         if self.must_wait_to_submit(client, target)

@@ -218,7 +218,8 @@ impl Engine {
         {
             return self.read_local(client, request);
         }
-        self.push_read(client, id, spec.id, mutation::NO_SINGLE_SLOT, args);
+        let slot = self.multi_shard_header_slot(client, spec);
+        self.push_read(client, id, spec.id, slot, args);
         Flow::Continue
     }
 

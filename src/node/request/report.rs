@@ -200,6 +200,7 @@ impl Engine {
             | CoreRequest::Sync(_)
             | CoreRequest::ChangeCluster(_)
             | CoreRequest::Move(_)
+            | CoreRequest::CountKeys { .. }
             | CoreRequest::PeerSubscriptions(_) => {
                 return self.spawn_request_task(origin_core, request_id, request);
             }
@@ -305,6 +306,9 @@ impl Engine {
                 });
             }
             CoreRequest::Move(command) => spawn_move_command(raft, command, respond),
+            CoreRequest::CountKeys { may_wait } => {
+                super::scope::spawn_key_count(raft, may_wait, respond)
+            }
             CoreRequest::KillPeerScripts { is_function } => {
                 script::kill_on_peers(raft, is_function, respond)
             }

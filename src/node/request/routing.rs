@@ -8,7 +8,7 @@ use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
     CACHE_SCRIPT_ID, Flags, Group, Route, Sha, Spec, by_id, decode_queued_command,
-    is_replicaof_command, mutation, placement, placement_error, transaction_args,
+    is_replicaof_command, mutation, placement_error, placement_in_scope, transaction_args,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error};
@@ -26,7 +26,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { spec, args, .. } = request;
-        let target = placement(spec, args);
+        let target = placement_in_scope(spec, args, self.has_cluster_scope(client));
         if self.has_commands_routed_by_old_slots(client) {
             return Flow::Retry;
         }
@@ -42,10 +42,11 @@ impl Engine {
         let flow = self.route_in_local_group(client, request, durability);
         if target.is_unroutable() && flow != Flow::Retry && !is_replicaof_command(spec) {
             self.outbox.routing.record_cross_slot(spec.name);
-        } else if target == Placement::Anywhere && flow != Flow::Retry {
+        } else if matches!(target, Placement::Anywhere | Placement::AllSlots) && flow != Flow::Retry
+        {
             self.outbox
                 .routing
-                .record_if_keyspace_wide(spec, &client.session);
+                .record_if_keyspace_wide(spec, spec.name, &client.session);
         }
         flow
     }
@@ -73,18 +74,18 @@ impl Engine {
     }
 
     /// The error, such as `MOVED`, for a command that this group cannot run; `None` if the command should be forwarded.
-    pub(super) fn routing_error(&self, target: Placement) -> Option<Error> {
+    pub(super) fn routing_error(&self, client: &Client, target: Placement) -> Option<Error> {
         let Placement::Slot(slot) = target else {
-            return target.is_unroutable().then(|| placement_error(target));
+            return target
+                .is_unroutable()
+                .then(|| placement_error(target, self.catalog.is_cluster_scope()));
         };
+        if !self.admission.redirects() || self.has_cluster_scope(client) {
+            return None;
+        }
         // Until the target group's leader is known, the command is forwarded, because a redirected client would exceed
         // its limit on redirections.
-        let (group, leader) = self
-            .outbox
-            .routing
-            .routes
-            .lookup(slot)
-            .filter(|_| self.admission.redirects())?;
+        let (group, leader) = self.outbox.routing.routes.lookup(slot)?;
         let leader = leader.filter(|_| group != self.catalog.group_id())?;
         Some(Error::new(format!("MOVED {slot} {leader}")))
     }
@@ -97,7 +98,7 @@ impl Engine {
         client.has_remote_request_in_flight()
             || !client.read_window.has_capacity()
             || client.forwarding.bytes > FORWARD_BYTES_PER_CLIENT_MAX
-            || target == Placement::FirstGroup && client.has_ordered_request_in_flight()
+            || runs_alone(target) && client.has_ordered_request_in_flight()
     }
 
     fn route_to_other_group(
@@ -108,7 +109,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        if let Some(error) = self.routing_error(target) {
+        if let Some(error) = self.routing_error(client, target) {
             return self.refuse(client, error);
         }
         if self.must_wait_to_forward(client, target)
@@ -116,6 +117,10 @@ impl Engine {
                 && !self.count_subscribers(client, id, Scripts::Single(spec, args))
         {
             return Flow::Retry;
+        }
+        if target == Placement::AllSlots && !spec.writes() {
+            // The groups run internal commands, which the statistics hide.
+            self.metrics.record_untimed_call(spec.id, false);
         }
         self.forward(client, request, target, (spec.writes(), durability));
         Flow::Continue
@@ -166,7 +171,7 @@ impl Engine {
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();
-        if target == Placement::FirstGroup || !caller.cannot_be_forwarded(spec, args) {
+        if runs_alone(target) || !caller.cannot_be_forwarded(spec, args) {
             if let (Placement::Slot(slot), true) = (
                 target,
                 spec.group == Group::Scripting || transaction_args(spec, args).is_some(),
@@ -194,7 +199,7 @@ impl Engine {
             client.read_window.start();
         }
         // The connection accepts no further request until the reply arrives.
-        if target == Placement::FirstGroup || spec.blocks(args) {
+        if runs_alone(target) || spec.blocks(args) {
             client.start_blocking_command(0);
         }
         client.forwarding.bytes += command.len();
@@ -271,6 +276,11 @@ impl Engine {
             });
         });
     }
+}
+
+/// Whether a command affects every group, so that no other request of its connection may be in flight with it.
+fn runs_alone(target: Placement) -> bool {
+    matches!(target, Placement::FirstGroup | Placement::AllSlots)
 }
 
 /// Calls `each` with the name and the first argument of a command that runs a script, or of each such command in a

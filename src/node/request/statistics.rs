@@ -3,7 +3,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::limits::DATABASES;
-use crate::base::metrics::{KeyspaceInfo, PersistenceInfo};
+use crate::base::metrics::PersistenceInfo;
 use crate::client::Clients;
 use crate::command::session::Role;
 use crate::node::core::engine::Engine;
@@ -125,13 +125,9 @@ impl Engine {
             for database in 0..DATABASES {
                 let keyspace = self.eventual.keyspace_of(database);
                 let db = keyspace.unwrap_or(shard.keyspace()).db(database);
-                report.keyspace.push(KeyspaceInfo {
-                    database,
-                    keys: db.len() as u64,
-                    expires: db.volatile_keys() as u64,
-                    ttl_ms_sum: db.ttl_ms_sum(self.leader_now_ms()),
-                    volatile_hashes: db.volatile_hashes() as u64,
-                });
+                report
+                    .keyspace
+                    .push(db.key_counts(database, self.leader_now_ms()));
                 report.dataset_bytes += self.memory.database_bytes(db);
                 let (hits, misses) = db.hits_and_misses();
                 report.metrics.counters.keyspace_hits += hits;

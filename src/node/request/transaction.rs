@@ -23,12 +23,13 @@ use crate::command::session::{ExecPhase, Transaction, WatchedKey};
 use crate::command::{
     EXEC_SPEC, Flags, KEY_VERSION_ID, ONCE_SPEC, Route, Spec, WithOptions, by_id,
     decode_queued_command, encode_watched_keys, eventual_db_error, is_replicaof_command, mutation,
-    parse_with_prefix, placement, resolve,
+    parse_with_prefix, placement_in_transaction, resolve,
 };
 use crate::features::eventual::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED};
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, CommandCost, Error, OwnedArgs, Reply, parse_first_line, reply_len};
 use crate::node::core::engine::Engine;
+use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
 use crate::shard::ForwardedCommand;
 
 use super::dispatch::runs_on_eventually_consistent_db;
@@ -197,10 +198,14 @@ impl Engine {
         let is_known = transaction.placement.is_unroutable() && self.outbox.routing.slots.is_none();
         let target = match is_unlogged || is_known {
             true => Placement::Anywhere,
-            false => placement(spec, args),
+            false => placement_in_transaction(
+                spec,
+                args,
+                self.catalog.is_cluster_scope() && self.catalog.is_partitioned(),
+            ),
         };
         if !self.runs_in_local_group(target)
-            && let Some(error) = self.routing_error(target)
+            && let Some(error) = self.routing_error(client, target)
         {
             return self.refuse(client, error);
         }
@@ -226,9 +231,11 @@ impl Engine {
         transaction.has_session_commands |= is_unlogged;
         transaction.placement = transaction.placement.combine(target);
         transaction.queued_commands.push_back(queued);
-        self.outbox
-            .routing
-            .record_if_keyspace_wide(spec, &client.session);
+        self.outbox.routing.record_if_keyspace_wide(
+            spec,
+            KEYSPACE_WIDE_IN_TRANSACTION,
+            &client.session,
+        );
         reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
 
@@ -358,7 +365,7 @@ impl Engine {
             return Some(discarded(DURABILITY_UNSUPPORTED));
         }
         if !self.runs_in_local_group(target) {
-            return self.routing_error(target);
+            return self.routing_error(client, target);
         }
         // With `ONCE`, memory is checked when the transaction is applied, because a retry needs none.
         (transaction.may_allocate && options.once.is_none() && self.is_memory_full())
@@ -545,7 +552,7 @@ impl Engine {
         let slots = args.iter_from(1).map(|key| Placement::Slot(slot_of(key)));
         let target = slots.fold(Placement::Anywhere, Placement::combine);
         let is_local = self.runs_in_local_group(target);
-        if let Some(error) = self.routing_error(target).filter(|_| !is_local) {
+        if let Some(error) = self.routing_error(client, target).filter(|_| !is_local) {
             return self.refuse(client, error);
         }
         let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);

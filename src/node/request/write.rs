@@ -6,7 +6,7 @@ use crate::base::error::Unavailable;
 use crate::catalog::Catalog;
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::{
-    CACHE_SCRIPT_ID, Flags, Group, Spec, durability_floor, has_uncached_script, mutation,
+    CACHE_SCRIPT_ID, Flags, Group, Route, Spec, durability_floor, has_uncached_script, mutation,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::Args;
@@ -32,6 +32,9 @@ impl Engine {
             return Flow::Retry;
         }
         let slot = match self.shard_target(spec, args) {
+            _ if matches!(spec.route, Route::WriteAll(_)) => {
+                self.multi_shard_header_slot(client, spec)
+            }
             ShardTarget::One(slot, _) => slot,
             ShardTarget::Many => mutation::NO_SINGLE_SLOT,
         };

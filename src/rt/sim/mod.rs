@@ -120,6 +120,8 @@ pub enum Bug {
     ImportWithoutFsync,
     /// The target of a move expires the keys that it is importing.
     ExpireImportedKeys,
+    /// A keyspace-wide command assumes that each group has covered all the slots that it was asked for.
+    SkipCoverageCheck,
 }
 
 /// All state of one simulation.

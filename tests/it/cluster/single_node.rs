@@ -1,6 +1,8 @@
 //! `CLUSTER`, `RAFT` and `ROLE` on a single node, which is a cluster of one.
 
-use crate::kit::{Server, Value, bulk, error, eventually, field, for_each_core_count, integer, ok};
+use crate::kit::{
+    Cluster, Server, Value, bulk, error, eventually, field, for_each_core_count, integer, ok,
+};
 
 fn node_id(server: &Server) -> String {
     server.client().run("CLUSTER MYID").text()
@@ -243,4 +245,15 @@ fn invalid_membership_changes_are_rejected() {
         let refused = error("ERR Command not allowed inside a transaction");
         assert_eq!(client.run("RAFT ADDPEER a:1"), refused);
     });
+}
+
+#[test]
+fn the_first_request_to_a_new_cluster_of_one_finds_the_newest_cluster_version() {
+    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    cluster.start(0, &["--cluster-peers", &cluster.peers(1), "--expect", "1"]);
+    let mut connection = cluster.connect(0);
+    let replies = connection
+        .pipeline(&["DBSIZE", "CONFIG SET min-durability high"])
+        .unwrap();
+    assert_eq!(replies[1], ok());
 }

@@ -30,8 +30,8 @@ fn a_rejected_split_lists_every_reason() {
             "{} has recently run commands that a partitioned cluster refuses (mget), and ",
             cluster.address(follower)
         ),
-        "would reach only one group (scan), and ",
-        "(cluster|slots) unless every node has follower-mode redirect",
+        "would reach only one group (scan) unless keyspace-scope is cluster, and ",
+        "(cluster|slots) unless every node has follower-mode redirect or keyspace-scope is cluster",
         &format!(
             "{} has recently served requests that would reach only one group (flushall)",
             cluster.address(3)
@@ -66,7 +66,7 @@ fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
             &["KEYS *", "RANDOMKEY", "FLUSHDB"],
             "flushdb,randomkey,keys",
         ),
-        (&["MULTI", "SCAN 0", "EXEC"], "scan"),
+        (&["MULTI", "SCAN 0", "EXEC"], "all-keys-in-multi"),
         (&["WITH DURABILITY low FLUSHALL"], "flushall"),
         (&["RPUSH q 1", "BLPOP q 0"], "blpop"),
     ] {

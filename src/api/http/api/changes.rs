@@ -19,6 +19,7 @@ use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, may_access};
 use crate::command::built_in_command;
+use crate::command::session::TOOL_CLIENT_NAME;
 use crate::data::acl::User;
 use crate::features::changes::{Change, ChangeSet, Gone, group_of_position};
 
@@ -35,6 +36,7 @@ const FIRST_INDEX_HEADER: HeaderName = HeaderName::from_static("quorate-first");
 pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let from = query.take_parsed("from", "a log index", |text| text.parse::<u64>().ok())?;
+    let scope = query.take_parsed("scope", "group", |text| (text == "group").then_some(()))?;
     query.reject_unknown_parameters()?;
     let last_id = request.parts.headers.get(LAST_EVENT_ID);
     let last_id = last_id.filter(|id| !id.is_empty()).map(|id| {
@@ -46,8 +48,13 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     // The `SCAN` below only checks that the user may run it; its reply is ignored.
-    session.identify_as_builtin_tool().await;
+    session.set_name(TOOL_CLIENT_NAME).await?;
     session.execute(&["SCAN", "0", "COUNT", "1"]).await?;
+    if scope.is_none() && session.answers_for_other_groups().await? {
+        return Err(HttpError::bad_request(
+            "the feed covers only one group, but keyspace-scope is cluster: add scope=group, and read one feed per group",
+        ));
+    }
     let mut changes = request.state.node.changes(from.unwrap_or(0))?;
     // The first batch arrives at once, so a start index that is no longer retained can still be reported with status
     // 410.

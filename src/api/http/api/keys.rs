@@ -8,6 +8,7 @@ use crate::api::http::limits::HTTP_KEYS_PER_PAGE_MAX;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, json_response};
 use crate::api::http::session::HttpSession;
+use crate::command::session::CONSOLE_CLIENT_NAME;
 use crate::data::value::CustomType;
 
 use super::ApiRequest;
@@ -47,7 +48,7 @@ pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {
     query.reject_unknown_parameters()?;
     let session = HttpSession::open(request.state, request.identity, options).await?;
     if request.parts.headers.contains_key(CONSOLE_HEADER) {
-        session.identify_as_builtin_tool().await;
+        session.set_name(CONSOLE_CLIENT_NAME).await?;
     }
     let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
     if let Some(pattern) = &pattern {

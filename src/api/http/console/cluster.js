@@ -68,7 +68,9 @@ views.cluster = {
       h('h2', null, 'Groups'),
       table(['Group', 'Slots', 'Leader', '#Members', '#Keys', '#Size'], rows),
       ...(moves.length ? [h('h2', null, 'Moves'), table(['Slots', 'From', 'To', 'Phase', '#Sent', '#Done'], moves)] : []),
-      h('p', { class: 'quiet' }, `Everything else in this console is about group ${info.cluster_group}.`),
+      h('p', { class: 'quiet' }, info.cluster_keyspace_scope === 'cluster'
+        ? `Keys and databases cover all groups. Everything else in this console is about group ${info.cluster_group}.`
+        : `Everything else in this console is about group ${info.cluster_group}.`),
     ];
   },
   row(peer, raft) {

@@ -63,7 +63,7 @@ views.keys = {
     const head = ['Key', 'Type', 'Expires', 'Size'].map((name) => h('th', { scope: 'col' }, name));
     const scope = h('p', { class: 'quiet', hidden: true });
     ask('INFO', 'cluster').then(fields).then((info) => {
-      scope.hidden = !(info.cluster_groups > 1);
+      scope.hidden = !(info.cluster_groups > 1) || info.cluster_keyspace_scope === 'cluster';
       scope.textContent = `Only the keys of this node's group are listed: slots ${info.cluster_group_slots}.`;
     }, () => {});
     this.begin();

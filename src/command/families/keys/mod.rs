@@ -18,7 +18,8 @@ mod specs;
 mod ttl;
 
 pub(in crate::command) use dump::{dump_payload_as, write_restore_mutation};
-pub use scan::shard_for_cursor;
+pub(in crate::command) use scan::{ScanOptions, random_entry};
+pub use scan::{cursor_at, position_of_cursor, shard_for_cursor};
 pub use specs::{EVICT_ID, EXPIRE_ID, TOUCH_ID};
 pub(in crate::command) use specs::{RESTORE_IDS, SPECS};
 

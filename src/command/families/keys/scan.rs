@@ -11,10 +11,12 @@
 //!
 //! Cursor 0 starts and ends a scan. A key that exists during the whole scan is returned exactly once, unless the shard
 //! count changes: a cursor issued for a different shard count restarts the scan.
+//!
+//! A scan of a whole partitioned cluster advances through all shards at once, so its cursor is that of a single shard.
 
 use crate::base::glob;
 use crate::catalog::version;
-use crate::command::context::Context;
+use crate::command::context::{Context, Rng};
 use crate::command::spec::Outcome;
 use crate::data::keyspace::{EntryRef, SCAN_POSITION_BITS};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -60,6 +62,26 @@ pub fn shard_for_cursor(cursor: u64, shards: usize) -> usize {
     Cursor::decode(cursor, shards).shard
 }
 
+/// The scan position at which a scan of all shards at once resumes.
+///
+/// # Errors
+/// `cursor` is not a number.
+pub fn position_of_cursor(cursor: &[u8]) -> Result<u64, Error> {
+    Ok(Cursor::decode(parse_cursor(cursor)?, 1).position)
+}
+
+/// The inverse of [`position_of_cursor`].
+pub fn cursor_at(position: u64) -> u64 {
+    Cursor { position, shard: 0 }.encode(1)
+}
+
+fn parse_cursor(cursor: &[u8]) -> Result<u64, Error> {
+    let number = str::from_utf8(cursor)
+        .ok()
+        .and_then(|text| text.parse().ok());
+    number.ok_or(Error::from_static("ERR invalid cursor"))
+}
+
 /// Whether a key is unexpired and in a slot that this Raft group owns.
 #[inline]
 fn is_visible(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
@@ -79,14 +101,15 @@ pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     Ok(Reply::Array(found))
 }
 
-struct ScanOptions<'a> {
+pub(in crate::command) struct ScanOptions<'a> {
     pattern: Option<glob::Pattern>,
-    count: usize,
+    pub count: usize,
     type_name: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {
-    fn parse(context: &Context<'_>, args: Args<'a>) -> Result<ScanOptions<'a>, Error> {
+    /// Parses the arguments from index 2 on.
+    pub fn parse(context: &Context<'_>, args: Args<'a>) -> Result<ScanOptions<'a>, Error> {
         let mut options = ScanOptions {
             pattern: None,
             count: DEFAULT_COUNT,
@@ -114,6 +137,33 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
+    /// Visits about `count` entries from `position` on, and passes the unexpired keys that match the filters and
+    /// `is_wanted` to `found`. Returns the next position, or 0 at the end.
+    pub fn scan<'k>(
+        &self,
+        context: &'k Context<'_>,
+        position: u64,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        mut found: impl FnMut(&'k [u8]),
+    ) -> Result<u64, Error> {
+        let mut failure = None;
+        let next = context
+            .database()
+            .table()
+            .scan(position, self.count, |entry| {
+                let key = entry.key();
+                if entry.is_expired(context.now_ms) || !is_wanted(key) || failure.is_some() {
+                    return;
+                }
+                match self.matches_filters(entry, key) {
+                    Ok(true) => found(key),
+                    Ok(false) => {}
+                    Err(error) => failure = Some(error),
+                }
+            });
+        failure.map_or(Ok(next), Err)
+    }
+
     fn matches_filters(&self, entry: EntryRef<'_>, key: &[u8]) -> Result<bool, Error> {
         let is_wanted =
             |name: &[u8]| name.eq_ignore_ascii_case(entry.value().type_name().as_bytes());
@@ -126,31 +176,17 @@ impl<'a> ScanOptions<'a> {
 }
 
 pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let cursor = std::str::from_utf8(args.get(1))
-        .ok()
-        .and_then(|text| text.parse::<u64>().ok())
-        .ok_or(Error::from_static("ERR invalid cursor"))?;
+    let cursor = parse_cursor(args.get(1))?;
     let options = ScanOptions::parse(context, args)?;
     let context = &*context;
     let Cursor { position, shard } = Cursor::decode(cursor, context.shard_count);
     // If the cursor names another shard, it was misrouted: scan this shard from the start.
     let position = if shard == context.shard { position } else { 0 };
-    let (mut found, mut failure) = (Vec::new(), None);
-    let table = context.database().table();
-    let next = table.scan(position, options.count, |entry| {
-        let key = entry.key();
-        if !is_visible(context, entry) || failure.is_some() {
-            return;
-        }
-        match options.matches_filters(entry, key) {
-            Ok(true) => found.push(Reply::bulk(key)),
-            Ok(false) => {}
-            Err(error) => failure = Some(error),
-        }
-    });
-    if let Some(error) = failure {
-        return Err(error);
-    }
+    let mut found = Vec::new();
+    let is_owned = |key: &[u8]| !context.catalog.is_unowned_key(key);
+    let next = options.scan(context, position, is_owned, |key| {
+        found.push(Reply::bulk(key))
+    })?;
     let next = match next {
         0 if context.shard + 1 >= context.shard_count => 0,
         0 => Cursor {
@@ -170,15 +206,22 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     ]))
 }
 
-pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let mut rng = context.fork_rng();
-    let context = &*context;
+/// A random entry of the selected database for which `is_wanted` is true.
+pub(in crate::command) fn random_entry<'k>(
+    context: &'k Context<'_>,
+    mut rng: Rng,
+    is_wanted: impl Fn(&EntryRef<'_>) -> bool,
+) -> Option<EntryRef<'k>> {
     let table = context.database().table();
-    let is_live = |entry: &EntryRef<'_>| is_visible(context, *entry);
-    let picked = (0..RANDOM_PICKS_MAX)
-        .find_map(|_| table.random_entry(rng.next_u64()).filter(is_live))
-        .or_else(|| table.iter().find(is_live));
-    let Some(entry) = picked else {
+    (0..RANDOM_PICKS_MAX)
+        .find_map(|_| table.random_entry(rng.next_u64()).filter(&is_wanted))
+        .or_else(|| table.iter().find(&is_wanted))
+}
+
+pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
+    let rng = context.fork_rng();
+    let context = &*context;
+    let Some(entry) = random_entry(context, rng, |entry| is_visible(context, *entry)) else {
         return Ok(Reply::Null);
     };
     let key = Reply::bulk(entry.key());
@@ -186,7 +229,7 @@ pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Ou
         1 => key,
         // Each shard returns one candidate, and one of those becomes the reply. The shard's key count is the weight of
         // its candidate in that choice.
-        _ => Reply::Array(vec![key, Reply::count(table.len())]),
+        _ => Reply::Array(vec![key, Reply::count(context.database().len())]),
     })
 }
 

@@ -150,6 +150,26 @@ fn key_requests_are_forwarded_to_the_owning_group_and_metrics_cover_all_groups()
         (421, &pair.cluster.address(1)[..])
     );
 
+    await_reply(&pair.cluster, 0, "CONFIG SET keyspace-scope cluster", "OK");
+    for client in [&old, &new.with_header("Quorate-Console", "1")] {
+        assert_eq!(
+            client.request("GET /v1/keys?count=1000").json()["keys"]
+                .as_array()
+                .unwrap()
+                .len(),
+            2
+        );
+    }
+    let feed = old.request("GET /v1/changes");
+    assert!(
+        feed.status == 400 && feed.text().contains("scope=group"),
+        "{}",
+        feed.text()
+    );
+    let mut events = EventStream::open(&old, "/v1/changes?scope=group");
+    pair.set_key("bar");
+    expect_change(&mut events, "set", Some("bar"));
+
     let await_metrics = |lines: &[&str]| {
         for line in lines {
             eventually(line, || {
@@ -182,6 +202,7 @@ fn key_requests_are_forwarded_to_the_owning_group_and_metrics_cover_all_groups()
     ]);
     assert_eq!(old.probe("/readyz").status, 200);
     assert_eq!(old.request("GET /v1/keys/bar").status, 200);
+    assert_eq!(old.request("GET /v1/keys").status, 503);
     let down = old.request("GET /v1/keys/foo");
     assert_eq!(down.status, 503, "{}", down.text());
 }

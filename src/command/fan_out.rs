@@ -1,0 +1,259 @@
+//! The internal commands with which each Raft group runs its *part* of a keyspace-wide command, under
+//! `keyspace-scope cluster`. `node/groups/fan_out/` sends them, and combines their replies.
+//!
+//! The first argument lists the requested slots, as text. A part runs in the group that serves the first of them, and
+//! *covers* those that the group serves at that log position. Its reply is a flat array with three elements for each
+//! shard: the covered slots, a number and a string. Binary fields are little-endian.
+
+use bytes::{Buf, BufMut};
+
+use crate::base::limits::{CLUSTER_SCAN_SHARD_KEYS_MIN, DATABASES};
+use crate::base::metrics::KeyspaceInfo;
+use crate::base::slot::{Placement, slot_of};
+use crate::base::slot_set::SlotSet;
+use crate::catalog::version;
+use crate::data::keyspace::{EntryRef, ScanOrderRange};
+use crate::net::resp::{Args, Error, Reply};
+
+use super::context::Context;
+use super::families::keys::{ScanOptions, cursor_at, position_of_cursor, random_entry};
+use super::group_split::parse_scan_range;
+use super::script_calls::RunNested;
+use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
+use super::transaction::decode_queued_command;
+
+/// `__scan slots cursor option..`, with the options of `SCAN`. The number is the shard's next cursor, and the string
+/// holds the keys; see [`take_scanned_key`].
+pub const SCAN_ID: u16 = 690;
+/// `__randomkey slots`. The string is a random key, and the number is its weight, or 0 if the shard has no key.
+pub const RANDOM_KEY_ID: u16 = 691;
+/// `__count slots slice`: counts the keys in a range of scan positions; see [`take_key_counts`]. If that would stall the
+/// shard, the number is the prefix length that a slice needs. Otherwise it is 0.
+pub const COUNT_ID: u16 = 692;
+/// `__flush slots command`: runs an encoded `FLUSHDB` or `FLUSHALL`, or covers nothing if that could remove keys of
+/// other slots. The whole group gives one reply, whose string is the slots that it owns.
+pub const FLUSH_ID: u16 = 693;
+
+const fn spec(id: u16, name: &'static str, arity: i32, handler: Option<Handler>) -> Spec {
+    Spec {
+        version: version::THIRD,
+        handler,
+        complexity: "That of the client's command.",
+        summary: "One group's part of a keyspace-wide command. Internal.",
+        ..super::group_split::spec(id, name, arity, Route::ReadAll(Combine::Concat))
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    spec(SCAN_ID, "__scan", -3, Some(scan)),
+    spec(RANDOM_KEY_ID, "__randomkey", 2, Some(random_key)),
+    spec(COUNT_ID, "__count", 3, Some(count)),
+    Spec {
+        keys: Keys::Custom(|_, _| KeyScope::All),
+        flags: Flags::WRITE.or(Flags::NOSCRIPT),
+        route: Route::Write,
+        ..spec(FLUSH_ID, "__flush", 3, None)
+    },
+];
+
+#[inline]
+pub(super) fn is_part(spec: &Spec) -> bool {
+    (SCAN_ID..=FLUSH_ID).contains(&spec.id)
+}
+
+pub(super) fn placement_of_part(args: Args<'_>) -> Placement {
+    let first = requested_slots(args).ok().and_then(|slots| slots.first());
+    first.map_or(Placement::Anywhere, Placement::Slot)
+}
+
+fn requested_slots(args: Args<'_>) -> Result<SlotSet, Error> {
+    let text = args.try_get(1).and_then(|text| str::from_utf8(text).ok());
+    text.and_then(|text| text.parse().ok()).ok_or(Error::SYNTAX)
+}
+
+fn covered_slots(context: &Context<'_>, args: Args<'_>) -> Result<SlotSet, Error> {
+    let requested = requested_slots(args)?;
+    Ok(requested.intersection(context.latest_catalog().active_slots()))
+}
+
+/// Tests whether a locally stored key lies in `slots`.
+fn key_filter(context: &Context<'_>, slots: &SlotSet) -> impl Fn(&[u8]) -> bool + use<> {
+    let (is_all, slots) = (context.latest_catalog().stores_only(slots), slots.clone());
+    move |key| is_all || slots.contains(slot_of(key))
+}
+
+fn part_reply(covered: &SlotSet, number: u64, string: Vec<u8>) -> Outcome<'static> {
+    Ok(Reply::Array(vec![
+        Reply::bulk_owned(covered.to_string()),
+        Reply::Int(number as i64),
+        Reply::bulk_owned(string),
+    ]))
+}
+
+fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let covered = covered_slots(context, args)?;
+    let position = position_of_cursor(args.get(2))?;
+    let mut options = ScanOptions::parse(context, args.skip(1))?;
+    let share = options.count.div_ceil(context.shard_count);
+    options.count = share.max(options.count.min(CLUSTER_SCAN_SHARD_KEYS_MIN));
+    let (table, mut keys) = (context.database().table(), Vec::new());
+    let next = options.scan(context, position, key_filter(context, &covered), |key| {
+        keys.put_u64_le(cursor_at(table.hash(key).scan_position()));
+        keys.put_u32_le(key.len() as u32);
+        keys.put_slice(key);
+    })?;
+    part_reply(&covered, cursor_at(next), keys)
+}
+
+/// Takes the first key off a string of `__scan`. It comes with the last cursor from which a scan still finds it.
+pub fn take_scanned_key<'k>(keys: &mut &'k [u8]) -> Option<(u64, &'k [u8])> {
+    let (cursor, length) = (keys.try_get_u64_le().ok()?, keys.try_get_u32_le().ok()?);
+    Some((cursor, keys.split_off(..length as usize)?))
+}
+
+fn random_key<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let covered = covered_slots(context, args)?;
+    let (rng, is_covered) = (context.fork_rng(), key_filter(context, &covered));
+    let is_wanted =
+        |entry: &EntryRef<'_>| !entry.is_expired(context.now_ms) && is_covered(entry.key());
+    match random_entry(context, rng, is_wanted) {
+        Some(entry) => part_reply(
+            &covered,
+            context.database().len() as u64,
+            entry.key().into(),
+        ),
+        None => part_reply(&covered, 0, Vec::new()),
+    }
+}
+
+fn count<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (covered, slice) = (covered_slots(context, args)?, parse_scan_range(args)?);
+    let (now_ms, prefix_bits_min) = (context.now_ms, context.keyspace.range_prefix_bits_min());
+    let counts = if slice == ScanOrderRange::ALL && context.latest_catalog().stores_only(&covered) {
+        std::array::from_fn(|db| context.keyspace.db(db).key_counts(db, now_ms))
+    } else if slice.prefix_bits() >= prefix_bits_min {
+        context
+            .keyspace
+            .key_counts_in_range(slice, &covered, now_ms)
+    } else {
+        return part_reply(&covered, prefix_bits_min.into(), Vec::new());
+    };
+    let mut bytes = Vec::new();
+    for info in counts.iter().filter(|info| info.keys > 0) {
+        bytes.put_u8(info.database as u8);
+        for number in [info.keys, info.expires, info.volatile_hashes] {
+            bytes.put_u64_le(number);
+        }
+        bytes.put_u128_le(info.ttl_ms_sum);
+    }
+    part_reply(&covered, 0, bytes)
+}
+
+/// Takes the first database's counts off a string of `__count`.
+pub fn take_key_counts(bytes: &mut &[u8]) -> Option<KeyspaceInfo> {
+    let database = usize::from(bytes.try_get_u8().ok()?);
+    Some(KeyspaceInfo {
+        database: (database < DATABASES).then_some(database)?,
+        keys: bytes.try_get_u64_le().ok()?,
+        expires: bytes.try_get_u64_le().ok()?,
+        volatile_hashes: bytes.try_get_u64_le().ok()?,
+        ttl_ms_sum: bytes.try_get_u128_le().ok()?,
+    })
+}
+
+/// A flush empties whole databases. So it must wait while they hold keys that some group will serve but that this part
+/// would not cover: those of a paused move, of an undecided split, or of an import that may be handed over as it is.
+/// It aborts the attempt of any other move, whose source stays responsible for the slots.
+pub(super) fn flush(
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    runner: &mut impl RunNested,
+) -> Outcome<'static> {
+    let (covered, catalog) = (covered_slots(context, args)?, context.latest_catalog());
+    let owned = catalog.owned_slots().to_string().into_bytes();
+    if covered != *catalog.owned_slots()
+        || catalog.undecided_split().is_some()
+        || catalog.import().is_some_and(|import| import.is_ready)
+    {
+        return part_reply(&SlotSet::empty(), 0, owned);
+    }
+    let mut spans = Vec::new();
+    let (spec, db, args) = decode_queued_command(args.get(2), &mut spans).ok_or(Error::SYNTAX)?;
+    match runner.run(context, spec, db, args) {
+        Reply::Error(error) => Err(error),
+        _ => part_reply(&covered, 0, owned),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::golden::Fixture;
+    use crate::command::{built_in_command, mutation};
+    use crate::net::resp::{OwnedArgs, parse};
+
+    /// Group 0 with the slots 0-8191, the key `b` in slot 3300, and the internal commands `steps` applied.
+    fn group_after(steps: &[&str]) -> Fixture {
+        let mut fixture = Fixture::new();
+        for line in [
+            "__release 8192",
+            "__allowdrop 8192",
+            "__dropped 8192",
+            "SET b 1",
+        ]
+        .iter()
+        .chain(steps)
+        {
+            assert_ne!(fixture.run_line(line)[0], b'-', "{line}");
+        }
+        fixture
+    }
+
+    fn covered(reply: &[u8]) -> String {
+        parse(reply).unwrap().items()[0].as_str().unwrap().into()
+    }
+
+    const COPYING: [&str; 2] = ["__move begin 1 8192 0-4000", "__move restart 1 7 first"];
+    const IMPORTING: &str = "__move import 8192 7 9000-9999";
+
+    #[test]
+    fn a_part_covers_the_requested_slots_that_are_served() {
+        let mut fixture = group_after(&COPYING);
+        assert_eq!(
+            covered(&fixture.run_line("__scan 3000-9000 0")),
+            "3000-8191"
+        );
+        fixture.run_line("__move pause 7");
+        let reply = fixture.run_line("__scan 3000-9000 0");
+        assert_eq!(reply, b"*3\r\n$9\r\n4001-8191\r\n:0\r\n$0\r\n\r\n");
+    }
+
+    #[test]
+    fn a_flush_removes_nothing_unless_it_covers_all_that_it_would_remove() {
+        let mut command = Vec::new();
+        mutation::write_slices(
+            &mut command,
+            built_in_command("flushall").id,
+            mutation::NO_SINGLE_SLOT,
+            0,
+            &[],
+        );
+        for (steps, requested, expected) in [
+            (&[][..], "0-16383", "0-8191"),
+            (&COPYING, "0-8191", "0-8191"),
+            (&[IMPORTING], "0-8191", "0-8191"),
+            (&[], "0-8190", ""),
+            (&[COPYING[0], COPYING[1], "__move pause 7"], "0-8191", ""),
+            (&[IMPORTING, "__take 7 1 true"], "0-8191", ""),
+            (&["__freeze 4096 1"], "0-8191", ""),
+        ] {
+            let mut fixture = group_after(steps);
+            let words = OwnedArgs::new([&b"__flush"[..], requested.as_bytes(), &command]);
+            assert_eq!(covered(&fixture.run(words.args())), expected, "{steps:?}");
+            assert_eq!(
+                fixture.keyspace.db(0).len(),
+                usize::from(expected.is_empty()),
+                "{steps:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Runs a keyspace-wide command in all groups, under `keyspace-scope cluster`. Each group gets a *part*
+//! (`command/fan_out.rs`) through the forwarder, and `commands.rs` combines the results.
+//!
+//! Invariant: every slot is covered exactly once, or the command fails. The parts in flight name disjoint slots, each
+//! reply says which of them it has covered, and only the others are requested again. So an outdated map of the groups
+//! costs a round trip, and never a key.
+
+mod commands;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::future::join_all;
+
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
+use crate::base::limits::{FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN};
+use crate::base::slot::Placement;
+use crate::base::slot_set::SlotSet;
+use crate::command::fan_out::FLUSH_ID;
+use crate::command::mutation;
+use crate::net::resp::{Error, Protocol, Token, parse_int};
+use crate::node::cluster::group_map::GroupMap;
+use crate::rt;
+use crate::shard::{Caller, FAN_OUT_CLIENT_BIT, ForwardedCommand};
+
+use super::{ForwardedCommandReply, Groups};
+
+const OVERTAKEN_ERROR: &str =
+    "TRYAGAIN the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
+
+/// The parts that await their replies, by client id. Each has its own id, so the forwarder holds none back for another.
+#[derive(Default)]
+pub(super) struct PendingParts {
+    senders: RefCell<BTreeMap<u64, oneshot::Sender<ForwardedCommandReply>>>,
+    count: Cell<u64>,
+}
+
+impl PendingParts {
+    fn register(&self) -> (u64, oneshot::Receiver<ForwardedCommandReply>) {
+        let client = FAN_OUT_CLIENT_BIT | self.count.replace(self.count.get() + 1);
+        let (sender, reply) = oneshot::channel();
+        self.senders.borrow_mut().insert(client, sender);
+        (client, reply)
+    }
+
+    /// Removes the replies to parts from `replies`, and passes them to their fan-outs.
+    pub fn take_own_replies(&self, replies: &mut Vec<ForwardedCommandReply>) {
+        let mut senders = self.senders.borrow_mut();
+        if senders.is_empty() {
+            return;
+        }
+        for reply in std::mem::take(replies) {
+            match senders.remove(&reply.caller.client) {
+                // Ignore the error: the fan-out may have timed out.
+                Some(sender) => drop(sender.send(reply)),
+                None => replies.push(reply),
+            }
+        }
+    }
+}
+
+/// One group's reply to a part.
+struct Part {
+    covered: SlotSet,
+    /// The number and the string of each shard.
+    shards: Vec<(u64, Bytes)>,
+}
+
+impl Part {
+    fn parse(reply: &Bytes) -> Result<Part, Error> {
+        let mut rest = &reply[..];
+        let elements = match Token::take(&mut rest) {
+            Some(Token::Error(text)) => return Err(Error::new(String::from_utf8_lossy(text))),
+            Some(Token::Array(elements)) => elements,
+            _ => 0,
+        };
+        let (mut covered, mut shards) = (None, Vec::new());
+        let mut take = || Token::take(&mut rest);
+        while let (Some(Token::Bulk(slots)), Some(Token::Int(number)), Some(Token::Bulk(string))) =
+            (take(), take(), take())
+            && *covered.get_or_insert(slots) == slots
+            && let Some(number) = parse_int(number)
+        {
+            shards.push((number as u64, reply.slice_ref(string)));
+        }
+        match covered.and_then(parse_slots) {
+            Some(covered) if shards.len() * 3 == elements => Ok(Part { covered, shards }),
+            _ => Err(Error::from_static(
+                "ERR cannot parse the reply of another group",
+            )),
+        }
+    }
+}
+
+fn parse_slots(text: &[u8]) -> Option<SlotSet> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// The state of one client command.
+struct FanOut {
+    groups: Rc<Groups>,
+    db: u8,
+    durability: Durability,
+    /// See [`Forwarder::push`](super::Forwarder::push).
+    is_overdue: bool,
+    /// A part has failed after waiting for its group's quorum.
+    has_timed_out: bool,
+    /// The slots that the last [`FanOut::cover`] has not covered.
+    remaining: SlotSet,
+    write_positions: Vec<(u16, u64)>,
+}
+
+impl FanOut {
+    fn new(groups: &Rc<Groups>) -> FanOut {
+        FanOut {
+            groups: groups.clone(),
+            db: 0,
+            durability: Durability::Low,
+            is_overdue: false,
+            has_timed_out: false,
+            remaining: SlotSet::all(),
+            write_positions: Vec::new(),
+        }
+    }
+
+    /// Runs the internal command `id` on each of `slots` exactly once.
+    ///
+    /// # Errors
+    /// A part failed, or some slots stayed uncovered for `no-quorum-timeout`. No part is in flight then.
+    async fn cover(
+        &mut self,
+        slots: &SlotSet,
+        id: u16,
+        arguments: &[&[u8]],
+    ) -> Result<Vec<Part>, Error> {
+        let timeout_ms = self.groups.rpc().sequencer.no_quorum_timeout().0;
+        let (deadline_ms, mut backoff_ms) = (clock::monotonic_ms() + timeout_ms, 0);
+        let (mut parts, mut owned_sets) = (Vec::new(), Vec::new());
+        self.remaining = slots.clone();
+        loop {
+            let requested = divide(
+                &self.remaining,
+                std::mem::take(&mut owned_sets),
+                &self.groups.cluster.group_map.borrow(),
+            );
+            let sent = join_all(
+                requested
+                    .iter()
+                    .map(|slots| self.send_part(slots, id, arguments)),
+            );
+            self.groups.rpc().sequencer.parker().notify();
+            let replies = self.groups.unless_stopped(sent).await;
+            let mut failure = None;
+            for reply in replies.ok_or(Unavailable::Stopping)? {
+                let reply = reply.map_err(|_| Unavailable::Stopping)?;
+                self.has_timed_out |= reply.has_timed_out;
+                match Part::parse(&reply.reply) {
+                    Ok(part) if !part.covered.is_empty() => {
+                        debug_assert!(part.covered.is_subset(&self.remaining));
+                        self.remaining = self.remaining.difference(&part.covered);
+                        self.write_positions.extend(reply.write_position);
+                        parts.push(part);
+                    }
+                    Ok(part) if id == FLUSH_ID => owned_sets.extend(parse_slots(&part.shards[0].1)),
+                    Ok(_) => {}
+                    Err(error) if failure.is_none() || is_uncertain(&error) => {
+                        failure = Some(error)
+                    }
+                    Err(_) => {}
+                }
+            }
+            match failure {
+                Some(error) => return Err(error),
+                #[cfg(feature = "sim")]
+                None if rt::sim::has_bug(rt::sim::Bug::SkipCoverageCheck) => return Ok(parts),
+                None if self.remaining.is_empty() => return Ok(parts),
+                None if backoff_ms > 0 && clock::monotonic_ms() > deadline_ms => {
+                    let slots = &self.remaining;
+                    return Err(Error::new(format!(
+                        "TRYAGAIN slots {slots} are changing their owner"
+                    )));
+                }
+                None => rt::sleep(Duration::from_millis(backoff_ms)).await,
+            }
+            backoff_ms = (2 * backoff_ms).clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
+        }
+    }
+
+    fn send_part(
+        &self,
+        slots: &SlotSet,
+        id: u16,
+        arguments: &[&[u8]],
+    ) -> oneshot::Receiver<ForwardedCommandReply> {
+        let (text, mut command) = (slots.to_string(), Vec::new());
+        let arguments = [&[text.as_bytes()], arguments].concat();
+        mutation::write_slices(
+            &mut command,
+            id,
+            mutation::NO_SINGLE_SLOT,
+            self.db,
+            &arguments,
+        );
+        let (client, reply) = self.groups.pending_parts.register();
+        let is_read = id != FLUSH_ID;
+        let part = ForwardedCommand {
+            caller: Caller {
+                client,
+                seq: 0,
+                core: 0,
+                is_read,
+                is_ordered: true,
+                protocol: Protocol::Resp2,
+            },
+            placement: Placement::Slot(slots.first().expect("a part has slots")),
+            command,
+            durability: if is_read {
+                Durability::Low
+            } else {
+                self.durability
+            },
+            returned_by_group: None,
+        };
+        self.groups
+            .queue_for_forwarding(vec![part], self.is_overdue);
+        reply
+    }
+}
+
+fn is_uncertain(error: &Error) -> bool {
+    error.0.starts_with("UNCERTAIN")
+}
+
+/// Divides `slots` into disjoint sets, one for each owner. The sets that groups have reported as their own come first,
+/// since the map may be older.
+fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<SlotSet> {
+    let (mut rest, mut parts) = (slots.clone(), Vec::new());
+    while let Some(first) = rest.first() {
+        let routed =
+            || Some(map.routed_slots(map.owner_of(first))).filter(|slots| slots.contains(first));
+        let owned = owned_sets.pop().or_else(routed);
+        let part = owned.map_or_else(|| rest.clone(), |owned| owned.intersection(&rest));
+        if !part.is_empty() {
+            rest = rest.difference(&part);
+            parts.push(part);
+        }
+    }
+    parts
+}
+
+impl Groups {
+    /// Runs a command whose placement is [`Placement::AllSlots`]. Its connection has no other request in flight, unless a
+    /// shard has declined the command.
+    pub(super) fn start_fan_out(self: &Rc<Self>, command: ForwardedCommand, is_overdue: bool) {
+        if command.returned_by_group.is_some() {
+            let reply = ForwardedCommandReply::returned(command, OVERTAKEN_ERROR);
+            return self.forwarder.borrow_mut().push_reply(reply);
+        }
+        let mut fan_out = FanOut {
+            durability: command.durability,
+            is_overdue,
+            ..FanOut::new(self)
+        };
+        rt::spawn(async move {
+            let caller = command.caller;
+            let reply = match fan_out.run(&command.command, caller.protocol).await {
+                Ok(reply) => ForwardedCommandReply {
+                    caller,
+                    reply: reply.into(),
+                    is_local_error: false,
+                    has_timed_out: false,
+                    write_position: None,
+                    fan_out_write_positions: fan_out.write_positions,
+                    returned_command: None,
+                },
+                Err(error) => ForwardedCommandReply {
+                    has_timed_out: fan_out.has_timed_out,
+                    ..ForwardedCommandReply::local_error(caller, &error.0)
+                },
+            };
+            fan_out.groups.forwarder.borrow_mut().push_reply(reply);
+            fan_out.groups.rpc().sequencer.parker().notify();
+        });
+    }
+}

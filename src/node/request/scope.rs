@@ -1,0 +1,66 @@
+//! Applies `keyspace-scope` to a connection. Under `cluster`, a node of a partitioned cluster answers for all slots or
+//! refuses the command. quorate's own tools always get the scope `group`, because they visit each group themselves.
+
+use crate::catalog::version;
+use crate::client::Client;
+use crate::command::{Spec, is_keyspace_wide, mutation};
+use crate::net::resp::Error;
+use crate::node::core::engine::Engine;
+use crate::node::core::scatter_gather::CoreResponse;
+use crate::node::groups::NO_PEER_PORT_ERROR;
+use crate::node::raft_core::RaftCore;
+use crate::rt;
+
+impl Engine {
+    /// Whether a connection has the scope `cluster`.
+    #[inline]
+    pub(super) fn has_cluster_scope(&self, client: &Client) -> bool {
+        self.catalog.is_cluster_scope() && !client.session.is_quorate_tool()
+    }
+
+    /// Whether this node must answer a connection for the slots of other groups too.
+    pub(super) fn answers_for_other_groups(&self, client: &Client) -> bool {
+        self.catalog.is_partitioned() && self.has_cluster_scope(client)
+    }
+
+    /// The slot in the header of a command that runs on several shards. Unless that exempts the command, the shards check
+    /// the scope again, since a split or the setting may be ahead of it in the log.
+    #[inline]
+    pub(super) fn multi_shard_header_slot(&self, client: &Client, spec: &Spec) -> u16 {
+        let is_exempt = is_keyspace_wide(spec)
+            && client.session.is_quorate_tool()
+            && self.catalog.version() >= version::THIRD;
+        match is_exempt {
+            true => mutation::LOCAL_GROUP_SLOTS,
+            false => mutation::NO_SINGLE_SLOT,
+        }
+    }
+
+    /// The error for a command that can cover only this group, if the connection expects more.
+    pub(super) fn single_group_error(
+        &self,
+        client: &Client,
+        name: &str,
+        alternative: &str,
+    ) -> Option<Error> {
+        self.answers_for_other_groups(client).then(|| {
+            Error::new(format!(
+                "ERR {name} would cover only one group, but keyspace-scope is cluster: {alternative}"
+            ))
+        })
+    }
+}
+
+pub(super) fn spawn_key_count(
+    raft: &RaftCore,
+    may_wait: bool,
+    respond: impl FnOnce(CoreResponse) + 'static,
+) {
+    let groups = raft.groups.clone();
+    rt::spawn(async move {
+        respond(CoreResponse::KeyCounts(match groups {
+            Some(groups) => groups.count_keys(may_wait).await,
+            None => Err(Error::from_static(NO_PEER_PORT_ERROR)),
+        }));
+    });
+}
