@@ -52,6 +52,7 @@ BENCHMARKS = {
     "drop": Benchmark("perf/groups BINARY --parts drop --rounds 1"),
     "move": Benchmark("perf/groups BINARY --parts move --rounds 3"),
     "scope": Benchmark("perf/groups BINARY --parts scope --rounds 3"),
+    "listeners": Benchmark("perf/groups BINARY --parts listeners --rounds 3"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
@@ -287,5 +288,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "failover": verbatim("failover"), "queues": verbatim("queues"), "groups": verbatim("groups"), "memory": memory,
     "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
     "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
-    "scope": verbatim("scope"), "headline": headline,
+    "scope": verbatim("scope"), "listeners": verbatim("listeners"), "headline": headline,
 }

@@ -7,7 +7,8 @@ clients' p99 within twice the calm one, a copy as fast as Valkey's, and at most 
 forward: the latency of a command at a node of another group, with delayed links. cpu: a leader's CPU per request with
 one group and with four. traffic: bytes between idle groups, read with `ss`.
 scope: `keyspace-scope cluster` on three groups; the targets are a full SCAN within twice one group's time, and a
-leader's CPU per single-slot command within 3 % of that under `group`.
+leader's CPU per single-slot command within 3 % of that under `group`. listeners: how soon a push reaches a blocked
+client of another group, and what blocked, tracking and subscribed clients of other groups cost a leader.
 """
 
 import argparse
@@ -248,6 +249,57 @@ def scope(options: argparse.Namespace) -> None:
             compare(words[0].upper(), [cpu_us_by_scope(node, words) for _ in range(7 * options.rounds)])
 
 
+def wakeup_ms(worker: Server, producer: Server, keys: list[str]) -> float:
+    """The median time from sending a push for the last key until a client that is blocked on all has the element."""
+    waits = []
+    with ExitStack() as stack:
+        blocked, pushing = (stack.enter_context(socket.create_connection(("127.0.0.1", node.port), harness.TIMEOUT_S))
+                            for node in (worker, producer))
+        popped, pushed = (stack.enter_context(one.makefile("rb")) for one in (blocked, pushing))
+        for _ in range(200):
+            blocked.sendall(harness.encode("BLPOP", *keys, "0"))
+            time.sleep(3 * PAUSE_S)
+            start = time.monotonic()
+            pushing.sendall(harness.encode("RPUSH", keys[-1], "job"))
+            resp.parse(popped)
+            waits.append(1000 * (time.monotonic() - start))
+            resp.parse(pushed)
+    return statistics.median(waits)
+
+
+def cpu_us_with_listener(options: argparse.Namespace, request: str, words: list[str]) -> list[list[float]]:
+    """The CPU per command of two clusters' leaders. In the second, a client of another group has sent `request`."""
+    count, leaders = 100_000, []
+    with ExitStack() as stack:
+        for _ in range(2):
+            node, other = (group[0] for group in partitioned(stack, options.quorate, 2, "0"))
+            node.ask("CONFIG", "SET", "keyspace-scope", "cluster")
+            other.ask("CONFIG", "SET", "notify-keyspace-events", "KA")
+            leaders.append(node)
+        listener = stack.enter_context(socket.create_connection(("127.0.0.1", other.port), harness.TIMEOUT_S))
+        listener.sendall(harness.encode(*request.split()))
+        load = [["-r", "100000", "-P", "16", "-n", str(count), *words]]
+        return [[sum(harness.cpu_us([one], partial(harness.benchmark, one, load))) / count for one in leaders]
+                for _ in range(5 * options.rounds)]
+
+
+def listeners(options: argparse.Namespace) -> None:
+    harness.header("from push to pop", "at a follower ms", "at another group ms", "ratio", "range")
+    with ExitStack() as stack:
+        own, other = partitioned(stack, options.quorate, 2, CPUS)
+        own[0].ask("CONFIG", "SET", "keyspace-scope", "cluster")
+        for label, keys in (("one key", ["b"]), ("four keys in two groups", ["a", "c", "d", "b"])):
+            compare(label, [[wakeup_ms(own[1], own[0], ["b"]), wakeup_ms(other[1], own[0], keys)]
+                            for _ in range(options.rounds)])
+    print()
+    harness.header("leader's CPU per command", "no listener µs", "one in another group µs", "ratio", "range")
+    for label, request, words in (("SET, blocked client", "BLPOP b 0", ["set", KEY, "v"]),
+                                  ("RPUSH, blocked client", "BLPOP b 0", ["rpush", KEY, "v"]),
+                                  ("SET, tracking client", "CLIENT TRACKING ON", ["set", KEY, "v"]),
+                                  ("SET, subscriber", "SUBSCRIBE __keyspace@0__:b", ["set", KEY, "v"])):
+        compare(label, cpu_us_with_listener(options, request, words))
+
+
 def received_bytes() -> dict[tuple[int, int], int]:
     """TCP payload so far, by the ids of the sending and the receiving process."""
     listing = subprocess.run(["ss", "-HOtinp", "dst", "127.0.0.1"], capture_output=True, text=True, check=True).stdout
@@ -287,7 +339,7 @@ def move(options: argparse.Namespace) -> None:
 
 
 PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic,
-         "scope": scope}
+         "scope": scope, "listeners": listeners}
 
 
 def main(argv: list[str]) -> int:
