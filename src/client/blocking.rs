@@ -6,7 +6,8 @@ use crate::shard::WaiterId;
 /// Identifies a blocked client's entry in the wait queues: the shard that holds the entry, and its id on that shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WaitHandle {
-    pub shard: usize,
+    /// `None` for a remote wait, which the Raft core holds.
+    pub shard: Option<usize>,
     pub waiter: WaiterId,
     /// One of the awaited keys already exists, so the shard retries the command immediately.
     pub retries_immediately: bool,

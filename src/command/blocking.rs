@@ -24,6 +24,8 @@ pub struct BlockingSpec {
     /// A request's timeout in ms; 0 means no limit. `None` if the request does not block (`XREAD` without `BLOCK`).
     /// Called only for requests that the handler accepted.
     pub timeout_ms: fn(Args<'_>) -> Option<u64>,
+    /// Checks the arguments without the keys, before a request is divided among slots (`wait_parts.rs`). Takes the time.
+    pub validate: fn(Args<'_>, u64) -> Result<(), Error>,
     /// A request waits on its first `key_count` keys.
     pub key_count: usize,
     /// Given a key's value (`None` if deleted) and the name of a wait queue, returns how many of that queue's waiters
@@ -40,6 +42,13 @@ pub struct BlockingSpec {
     pub retry_args: Option<RetryArgsFn>,
     /// Additional wake-up conditions for a blocked `XREADGROUP`.
     pub consumer_group_wakeups: Option<ConsumerGroupWakeups>,
+}
+
+impl BlockingSpec {
+    /// Whether a request has the id `$` or `+` of `XREAD`, which means the end of the stream at the time of the request.
+    pub fn has_relative_ids(&self, args: Args<'_>) -> bool {
+        self.retry_args.is_some() && args.iter_from(1).any(|arg| matches!(arg, b"$" | b"+"))
+    }
 }
 
 /// See [`BlockingSpec::retry_args`].

@@ -80,6 +80,7 @@ mod transaction;
 mod user_change;
 mod user_names;
 mod user_settings;
+pub mod wait_parts;
 
 pub use access::Access;
 pub use blocking::BlockingSpec;

@@ -63,6 +63,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     super::handover::SPECS,
     super::moves::SPECS,
     super::fan_out::SPECS,
+    super::wait_parts::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,

@@ -48,10 +48,7 @@ impl PeerDispatcher {
         groups
     }
 
-    fn dispatch(&self, from: u64, request: Bytes) -> Response {
-        let Some(call) = PeerCall::from_request(&request) else {
-            return ready(unsupported());
-        };
+    fn dispatch(&self, call: PeerCall, from: u64, request: Bytes) -> Response {
         let (cluster, rpc) = (&self.cluster, &self.cluster.rpc);
         let body = || request.slice(1..);
         match call {
@@ -134,6 +131,7 @@ impl PeerDispatcher {
                 self.dispatch_group_call(&request, |groups, _| ready(groups.serve_shared_catalog()))
             }
             PeerCall::MoveSlots => self.dispatch_group_call(&request, Groups::serve_move_call),
+            PeerCall::PollKeyEvents => self.dispatch_group_call(&request, Groups::serve_event_poll),
             PeerCall::GroupReserved => {
                 self.dispatch_group_call(&request, |_, _| ready(unsupported()))
             }
@@ -158,7 +156,10 @@ impl PeerDispatcher {
 
 impl PeerHandler for PeerDispatcher {
     fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        let response = self.dispatch(from, request);
+        let response = match PeerCall::from_request(&request) {
+            Some(call) => self.dispatch(call, from, request),
+            None => ready(unsupported()),
+        };
         Box::pin(async move { Ok(response.await) })
     }
 }

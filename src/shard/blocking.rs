@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::base::clock;
+use crate::base::config::Durability;
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
 use crate::command::{Context, Group, Rng, Route, mutation, read_only_error};
@@ -14,7 +15,7 @@ use crate::data::keyspace::Keyspace;
 use crate::data::value::Stream;
 use crate::net::resp::{Args, Reply, encode_error};
 
-use super::delivery::{Caller, CommandId, WaiterId};
+use super::delivery::{Caller, CommandId, REMOTE_ORIGIN_CORE, WaiterId};
 use super::execute::{Command, ExecResources, Host, finish_command};
 use super::recording_host::RecordingHost;
 use super::waiting::{
@@ -37,6 +38,32 @@ struct BlockingRequest {
     /// The command is a blocking write (such as `BLPOP`) that was submitted as a read, or an outage has interrupted
     /// it. It is not executed: the shard only checks whether it must block.
     is_check_only: bool,
+}
+
+impl Command<'_> {
+    /// The level of a blocking command's retries; `None` for the server's default.
+    pub(super) fn wait_durability(&self) -> Option<Durability> {
+        let local = self.local_batch?;
+        match self.caller?.is_read {
+            true => local.resumed_wait.as_ref()?.durability,
+            false => Some(local.durability()),
+        }
+    }
+
+    pub(super) fn wait_deadline_ms(&self, timeout_ms: u64) -> Option<u64> {
+        let resumed = self
+            .local_batch
+            .and_then(|local| local.resumed_wait.as_ref());
+        wait_deadline_ms(
+            resumed.map_or_else(clock::monotonic_ms, |wait| wait.started_ms),
+            timeout_ms,
+        )
+    }
+}
+
+/// When a wait times out; never if `timeout_ms` is 0. Rounds up, so that the timeout never fires early.
+pub fn wait_deadline_ms(started_ms: u64, timeout_ms: u64) -> Option<u64> {
+    (timeout_ms > 0).then(|| started_ms.saturating_add(timeout_ms) + 1)
 }
 
 impl Shard {
@@ -141,6 +168,9 @@ impl Shard {
     /// The blocking parameters, if the command may block and its client is on this node.
     fn blocking_request(&self, command: &Command<'_>) -> Option<BlockingRequest> {
         let (caller, waits) = (command.caller?, command.spec.blocking?);
+        if command.origin == REMOTE_ORIGIN_CORE {
+            return None;
+        }
         let mut spans = Vec::new();
         let args = mutation::parse_args(command.bytes, command.header, &mut spans)?;
         let timeout_ms = (waits.timeout_ms)(args)?;
@@ -183,9 +213,6 @@ impl Shard {
         if !host.on_blocked(command.origin, &request.caller, id, retries_immediately) {
             return None;
         }
-        let started_ms = resumed.map_or_else(clock::monotonic_ms, |wait| wait.started_ms);
-        // Round up, so that the timeout never fires early.
-        let deadline_ms = started_ms.saturating_add(request.timeout_ms) + 1;
         let waiter = Waiter {
             origin: command.origin,
             caller: request.caller,
@@ -196,11 +223,8 @@ impl Shard {
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
             started_on_primary: !self.catalog.has_active_source(),
-            durability: match command.local_batch {
-                Some(local) if !request.caller.is_read => Some(local.durability()),
-                _ => resumed.and_then(|wait| wait.durability),
-            },
-            deadline_ms: (request.timeout_ms > 0).then_some(deadline_ms),
+            durability: command.wait_durability(),
+            deadline_ms: command.wait_deadline_ms(request.timeout_ms),
             retry_at_ms: self.retry_at_ms(command),
             stage: WaiterStage::Blocked,
             holds: Vec::new(),

@@ -172,6 +172,9 @@ pub struct Caller {
     pub protocol: Protocol,
 }
 
+/// The placeholder that a batch from another node has instead of the number of its originating core.
+pub const REMOTE_ORIGIN_CORE: usize = usize::MAX;
+
 /// The client id for the node's own writes, such as expiry. Their replies are discarded.
 pub const INTERNAL_CLIENT: u64 = u64::MAX;
 
@@ -179,8 +182,8 @@ pub const INTERNAL_CLIENT: u64 = u64::MAX;
 /// writes, their replies are read.
 pub const POP_TRACKER_CLIENT: u64 = 1 << 61;
 
-/// Set in the client ids of the parts of a command that runs in all Raft groups.
-pub const FAN_OUT_CLIENT_BIT: u64 = 1 << 60;
+/// Set in the client ids of the parts of a command that a task sends to several Raft groups.
+pub const PART_CLIENT_BIT: u64 = 1 << 60;
 
 /// Set in client ids that hold a [`WaiterId`] instead of a connection's id.
 const WAITER_BIT: u64 = 1 << 62;
@@ -206,8 +209,8 @@ impl Caller {
         self.core & TRACKING_BIT != 0
     }
 
-    /// Whether a command cannot be forwarded to another Raft group: it blocks, or it reads keys under
-    /// `CLIENT TRACKING`. Both need state on a node that applies that group's log.
+    /// Whether a command needs `keyspace-scope cluster` to run in another Raft group: it blocks, or it reads keys under
+    /// `CLIENT TRACKING`. Both need that group's key events.
     pub fn cannot_be_forwarded(&self, spec: &Spec, args: Args<'_>) -> bool {
         spec.blocks(args) || self.is_tracked() && may_read_keys(spec, args)
     }

@@ -9,6 +9,7 @@ use crate::base::metrics::Timing;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::pops::{self, CANCELLED_ERROR};
+use crate::command::wait_parts::ReadyKey;
 use crate::command::{
     CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, LongScript, PermissionDenial, Rng,
     ScriptMode, Spec, mutation, run, user_or_deny_all,
@@ -21,7 +22,7 @@ use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, encode, encode
 
 use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
 use super::loan::{LoanId, ShardMessage};
-use super::ownership::ForwardedCommand;
+use super::ownership::{ForwardedCommand, RemoteWait};
 use super::worker::Shard;
 
 /// The shard's interface to the core (event-loop thread) that runs it. Receives the shard's replies, messages to other
@@ -37,6 +38,15 @@ pub trait Host: Listener {
 
     /// Forwards a command that did not run because another Raft group serves its hash slot. That group will reply.
     fn forward_misrouted(&mut self, _origin: usize, _forward: ForwardedCommand) {}
+
+    /// Takes over a blocking command that this shard cannot run.
+    fn hand_back_wait(&mut self, _wait: RemoteWait) {}
+
+    /// Reports a changed key; see [`Shard::set_has_remote_waiters`].
+    fn on_key_ready(&mut self, _db: u8, _key: &[u8], _ready: ReadyKey) {}
+
+    /// The same for all keys of a database.
+    fn on_database_ready(&mut self) {}
 
     /// Called when a split or a move changes the owner of slots.
     fn on_slots_changed(&mut self, _at: ChangeOrigin, _before: &Catalog, _after: &Catalog) {}

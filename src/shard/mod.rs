@@ -46,14 +46,15 @@ mod worklist;
 #[cfg(test)]
 mod tests;
 
+pub use blocking::wait_deadline_ms;
 pub use delivery::{
-    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, FAN_OUT_CLIENT_BIT, INTERNAL_CLIENT,
-    POP_TRACKER_CLIENT, ResumedWait, SHADOW_CLIENT_BITS, WaiterId,
+    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, PART_CLIENT_BIT,
+    POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS, WaiterId,
 };
 pub use execute::Host;
 pub use install::InstallStep;
 pub use loan::{Loan, LoanId, ShardMessage};
-pub use ownership::{ForwardedCommand, Handback};
+pub use ownership::{ForwardedCommand, Handback, RemoteWait};
 pub use plan::{Plan, PlanOptions};
 pub use router::{Fences, Router};
 pub use snapshot::SnapshotStep;

@@ -5,12 +5,15 @@
 //! So every replica checks again at the command's log position. A command whose slot has moved changes nothing, and is
 //! returned to its client's node, which forwards it.
 
+use std::sync::Arc;
+
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
-use crate::command::{mutation, placement, placement_error, placement_in_scope};
+use crate::command::wait_parts::can_run_as_parts;
+use crate::command::{Spec, mutation, placement, placement_error, placement_in_scope};
 use crate::net::resp::{Span, encode_error};
 
-use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT};
+use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT, REMOTE_ORIGIN_CORE};
 use super::execute::{Command, Host};
 use super::waiting::{UnblockReason, Waiter};
 use super::worker::Shard;
@@ -29,6 +32,23 @@ pub struct ForwardedCommand {
     /// first paused slots for a move, or because it covers all slots. Later commands of the same connection may run in
     /// that group ahead of it.
     pub returned_by_group: Option<Handback>,
+}
+
+/// A blocking command that no shard of its client's node can run, because its keys lie in another group or in several
+/// slots.
+#[derive(Debug)]
+pub struct RemoteWait {
+    pub caller: Caller,
+    /// In the encoding of the Raft log.
+    pub command: Arc<[u8]>,
+    /// `None` for the server's default.
+    pub durability: Option<Durability>,
+    /// On the monotonic clock.
+    pub deadline_ms: Option<u64>,
+    /// The connection's last blocking request was the same, and had to wait.
+    pub is_likely_to_block: bool,
+    /// The client has already waited on a shard, so a key of another type is no error any more.
+    pub has_blocked: bool,
 }
 
 /// The group that declined a command, and its [pause count](crate::catalog::Catalog::pause_count) at that time.
@@ -96,7 +116,15 @@ impl Shard {
             return;
         };
         if let Some(id) = caller.waiter() {
-            return self.end_wait_without_retry(id, command, self.unblock_reason(target), host);
+            return self.end_wait_without_retry(
+                id,
+                command,
+                self.unblock_reason(command.spec, target),
+                host,
+            );
+        }
+        if let Some(wait) = self.as_remote_wait(command, target) {
+            return host.hand_back_wait(wait);
         }
         if target.is_unroutable() {
             let error = placement_error(target, self.is_cluster_scope);
@@ -108,8 +136,9 @@ impl Shard {
         }
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
         let is_fan_out = target == Placement::AllSlots;
-        let is_local =
-            !is_fan_out && args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
+        let is_local = !is_fan_out
+            && !self.catalog.is_cluster_scope()
+            && args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
         // A delivery's slots are those at its start, so the catalog may already serve the slot again.
         let is_owned = target
             .slot()
@@ -141,17 +170,39 @@ impl Shard {
         let (group, slots) = (self.catalog.group_id(), self.catalog.owned_slots());
         let misplaced = |(id, waiter): (_, &Waiter)| {
             let target = placement_of_waiter(waiter);
-            (!target.can_run_in(group, |slot| slots.contains(slot))).then_some((id, target))
+            (!target.can_run_in(group, |slot| slots.contains(slot)))
+                .then(|| (id, self.unblock_reason(waiter.spec, target)))
         };
         let mut ended: Vec<_> = self.waiting.waiters.iter().filter_map(misplaced).collect();
         ended.sort_unstable_by_key(|(id, _)| *id);
-        for (id, target) in ended {
-            self.end_wait(id, self.unblock_reason(target), host);
+        for (id, reason) in ended {
+            self.end_wait(id, reason, host);
         }
     }
 
-    fn unblock_reason(&self, target: Placement) -> UnblockReason {
+    fn can_wait_remotely(&self, spec: &Spec, target: Placement) -> bool {
+        self.catalog.is_cluster_scope() && can_run_as_parts(spec, target)
+    }
+
+    /// Converts a declined command, if it is a local client's and may block.
+    fn as_remote_wait(&mut self, command: &Command<'_>, target: Placement) -> Option<RemoteWait> {
+        if command.origin == REMOTE_ORIGIN_CORE || !self.can_wait_remotely(command.spec, target) {
+            return None;
+        }
+        let args = mutation::parse_args(command.bytes, command.header, &mut self.spans)?;
+        Some(RemoteWait {
+            caller: *command.caller?,
+            deadline_ms: command.wait_deadline_ms((command.spec.blocking?.timeout_ms)(args)?),
+            command: command.bytes[..command.header.length].into(),
+            durability: command.wait_durability(),
+            is_likely_to_block: false,
+            has_blocked: false,
+        })
+    }
+
+    fn unblock_reason(&self, spec: &Spec, target: Placement) -> UnblockReason {
         match target.is_unroutable() {
+            _ if self.can_wait_remotely(spec, target) => UnblockReason::HandedBack,
             true => UnblockReason::Failed(placement_error(target, self.is_cluster_scope)),
             false => UnblockReason::Moved(target),
         }
@@ -212,5 +263,18 @@ pub(super) fn redirect(waiter: &mut Waiter, target: Placement, host: &mut impl H
         waiter.origin,
         ForwardedCommand::redirect(waiter.caller, target),
     );
+    waiter.caller.client = INTERNAL_CLIENT;
+}
+
+/// Like [`redirect`], but the client keeps waiting.
+pub(super) fn hand_back(waiter: &mut Waiter, host: &mut impl Host) {
+    host.hand_back_wait(RemoteWait {
+        caller: waiter.caller,
+        command: waiter.command.clone(),
+        durability: waiter.durability,
+        deadline_ms: waiter.deadline_ms,
+        is_likely_to_block: true,
+        has_blocked: true,
+    });
     waiter.caller.client = INTERNAL_CLIENT;
 }

@@ -7,7 +7,7 @@ use crate::command::{ChangeOrigin, Fanout, Group, Listener, LongScript, Permissi
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
 use crate::data::value::Digest;
-use crate::net::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply, is_null_reply};
 
 use super::delivery::{Caller, WaiterId};
 use super::execute::Host;
@@ -51,9 +51,7 @@ impl<'h, H: Host> RecordingHost<'h, H> {
 
     /// Whether the command found no data and must block.
     pub fn must_block(&self) -> bool {
-        let null: [&[u8]; 3] = [b"*-1\r\n", b"$-1\r\n", b"_\r\n"];
-        let is_null = |reply: &Vec<u8>| null.contains(&&reply[..]);
-        self.is_blocking_command && self.reply.as_ref().is_some_and(is_null)
+        self.is_blocking_command && self.reply.as_deref().is_some_and(is_null_reply)
     }
 }
 

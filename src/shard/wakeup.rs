@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::slot::{shard_of, slot_of};
+use crate::command::wait_parts::ReadyKey;
 use crate::command::{check_permission, mutation, pops};
 use crate::data::acl::User;
 use crate::net::resp::{Error, Reply, encode};
@@ -14,7 +15,7 @@ use crate::net::resp::{Error, Reply, encode};
 use super::delivery::{Caller, CommandId, WaiterId};
 use super::execute::Host;
 use super::loan::ShardMessage;
-use super::ownership::redirect;
+use super::ownership::{hand_back, redirect};
 use super::waiting::{
     DEMOTED_TO_REPLICA_ERROR, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason,
     WaitMessage, WaitUpdate, Waiter, WaiterRetry, WaiterStage, WakeAction,
@@ -48,7 +49,10 @@ impl Shard {
             match ready {
                 ReadyKeys::Key(db, key) if is_local(key) => keys.push((*db, key.clone())),
                 ReadyKeys::Key(..) => {}
-                ReadyKeys::Database(db) => keys.extend(queues.keys(Some(*db))),
+                ReadyKeys::Database(db) => {
+                    host.on_database_ready();
+                    keys.extend(queues.keys(Some(*db)));
+                }
             }
         }
         for key in keys {
@@ -56,9 +60,15 @@ impl Shard {
         }
     }
 
+    /// Sets whether the [`Host`] gets every key that may unblock a client, for the waits on other nodes.
+    #[inline]
+    pub fn set_has_remote_waiters(&mut self, has_remote_waiters: bool) {
+        self.waiting.has_remote_waiters = has_remote_waiters;
+    }
+
     /// Wakes as many of a key's waiters as its value can serve.
     fn wake_key_waiters(&mut self, key: Key, hold: Option<CommandId>, host: &mut impl Host) {
-        if self.waiting.queues.is_empty() {
+        if !self.waiting.has_waiters() {
             return;
         }
         if self.is_installing_snapshot
@@ -69,6 +79,9 @@ impl Shard {
         }
         let entry = self.keyspace.db(key.0 as usize).peek(&key.1, 0);
         let value = entry.map(|entry| entry.value());
+        if self.waiting.has_remote_waiters {
+            host.on_key_ready(key.0, &key.1, ReadyKey::of(value));
+        }
         for (waiter, home, wake) in self.waiting.queues.wake(&key, value) {
             let hold = hold.filter(|_| !matches!(wake, WakeAction::After(_)));
             let hold = hold.map(|id| {
@@ -381,6 +394,7 @@ pub(super) fn unserved_reply(
 ) -> HeldReply {
     match reason {
         UnblockReason::Unblocked(_, requester) => host.on_unblock_result(*requester, true),
+        UnblockReason::HandedBack => hand_back(&mut waiter, host),
         UnblockReason::Moved(placement) => redirect(&mut waiter, *placement, host),
         _ => {}
     }

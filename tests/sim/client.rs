@@ -33,6 +33,8 @@ struct Connection {
     requests: VecDeque<String>,
     /// One sender per expected reply, in order.
     reply_senders: VecDeque<oneshot::Sender<Reply>>,
+    /// RESP3 push messages that the client has not read.
+    pushes: Vec<Reply>,
 }
 
 impl SimConnections {
@@ -54,6 +56,17 @@ impl SimConnections {
             self.cancelled_waits
                 .extend(connection.client.blocking.cancel());
         }
+    }
+
+    pub fn is_open(&self, id: u64) -> bool {
+        self.connections.contains_key(&id)
+    }
+
+    pub fn take_pushes(&mut self, id: u64) -> Vec<Reply> {
+        let connection = self.connections.get_mut(&id);
+        connection.map_or(Vec::new(), |connection| {
+            std::mem::take(&mut connection.pushes)
+        })
     }
 
     /// Queues an inline command. If the process dies first, no reply arrives.
@@ -146,8 +159,11 @@ impl SimulatedClients for SimConnections {
     fn flush(&mut self) {
         for connection in self.connections.values_mut() {
             while let Some((reply, length)) = Reply::parse(&connection.client.out) {
+                let is_push = connection.client.out[0] == b'>';
                 connection.client.out.drain(..length);
-                if let Some(sender) = connection.reply_senders.pop_front() {
+                if is_push {
+                    connection.pushes.push(reply);
+                } else if let Some(sender) = connection.reply_senders.pop_front() {
                     // The client may have timed out.
                     let _ = sender.send(reply);
                 }

@@ -144,6 +144,7 @@ pub struct Cluster {
     pub entry_tracker: Rc<EntryTracker>,
     pub move_counts: Cell<MoveCounts>,
     pub keyspace_check_count: Cell<u64>,
+    pub listener_check_count: Cell<u64>,
     /// The first invariant violation, which fails the run.
     pub violation: RefCell<Option<String>>,
 }
@@ -189,6 +190,7 @@ impl Cluster {
             entry_tracker,
             move_counts: Cell::default(),
             keyspace_check_count: Cell::new(0),
+            listener_check_count: Cell::new(0),
             violation: RefCell::new(None),
         })
     }
@@ -594,6 +596,19 @@ impl ClientSession {
         self.machine.is_up()
             && !self.machine.is_fenced.get()
             && self.machine.start_count.get() == self.start_count
+    }
+
+    pub fn is_open(&self) -> bool {
+        let connections = self.connections.upgrade();
+        self.is_alive()
+            && connections.is_some_and(|connections| connections.borrow().is_open(self.id))
+    }
+
+    pub fn take_pushes(&self) -> Vec<Reply> {
+        let connections = self.connections.upgrade();
+        connections.map_or(Vec::new(), |connections| {
+            connections.borrow_mut().take_pushes(self.id)
+        })
     }
 
     /// Sends all of `requests` and waits for the last one's reply.

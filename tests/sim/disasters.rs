@@ -174,6 +174,7 @@ impl Disaster {
         cluster.violation.take().map_or(Ok(()), Err)?;
         Ok(RunStats {
             keyspace_checks: 0,
+            listener_checks: 0,
             steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests: history.request_counts.get(),

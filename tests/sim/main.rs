@@ -47,6 +47,7 @@ mod failover;
 mod global_clients;
 #[path = "../history/mod.rs"]
 mod history;
+mod listeners;
 mod moving;
 mod nemesis;
 mod outages;

@@ -1,4 +1,4 @@
-//! A minimal RESP2 reply parser for the simulated clients.
+//! A minimal reply parser for the simulated clients.
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
@@ -23,6 +23,7 @@ impl Reply {
             b'-' => Reply::Error(line),
             b':' => Reply::Int(line.parse().expect("a number")),
             b'$' | b'*' if line == "-1" => Reply::Nil,
+            b'_' => Reply::Nil,
             b'$' => {
                 let length: usize = line.parse().expect("a length");
                 let text = bytes.get(consumed..consumed + length)?;
@@ -30,10 +31,10 @@ impl Reply {
                 consumed += length + 2;
                 Reply::Text(String::from_utf8_lossy(text).into_owned())
             }
-            b'*' => {
+            kind @ (b'*' | b'>' | b'%') => {
                 let count: usize = line.parse().expect("a count");
                 let mut elements = Vec::new();
-                for _ in 0..count {
+                for _ in 0..count * (1 + usize::from(kind == b'%')) {
                     let (element, length) = Reply::parse(&bytes[consumed..])?;
                     elements.push(element);
                     consumed += length;

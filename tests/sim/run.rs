@@ -63,6 +63,8 @@ pub struct RunStats {
     pub moves: MoveCounts,
     /// The number of replies to keyspace-wide commands that were checked.
     pub keyspace_checks: u64,
+    /// The number of events that reached a blocked, tracking or subscribed client of `listeners`.
+    pub listener_checks: u64,
 }
 
 impl Plan {
@@ -284,6 +286,7 @@ and: {other}"
                 .sum::<usize>()
                 / 3,
             moves: cluster.move_counts.get(),
+            listener_checks: cluster.listener_check_count.get(),
             keyspace_checks: cluster.keyspace_check_count.get(),
         })
     }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate::rt::sim::{self, Bug};
 
-use crate::cluster::Machine;
 use crate::history::EventKind;
+use crate::listeners::{self, Role, connect_to_any_node};
 use crate::moving;
-use crate::nemesis::sleep_random_ms;
+use crate::nemesis::{Fault, sleep_random_ms};
 use crate::planted_bugs::expect_bug_detected;
 use crate::reply::Reply;
 use crate::run::{Plan, RunStats};
@@ -36,9 +36,7 @@ struct KeyspaceClient {
 impl KeyspaceClient {
     /// Sends a request through a random node.
     async fn request(&self, line: &str) -> Result<Reply, EventKind> {
-        let machines = Vec::from_iter(self.worker.cluster.data_machines());
-        let session = Machine::connect(machines[sim::below(machines.len() as u64) as usize]);
-        let session = session.ok_or(EventKind::Fail)?;
+        let session = connect_to_any_node(&self.worker).ok_or(EventKind::Fail)?;
         let select = [format!("SELECT {}", self.db)];
         self.worker
             .request(&session, &select)
@@ -123,7 +121,14 @@ impl KeyspaceClient {
     }
 }
 
-pub async fn run_client(driver: Rc<SplitDriver>) {
+pub fn start(driver: &Rc<SplitDriver>) {
+    driver.spawn(run_client(driver.clone()));
+    for role in [Role::Blocked, Role::Tracking, Role::Subscriber].repeat(2) {
+        driver.spawn(listeners::run_client(driver.clone(), role));
+    }
+}
+
+async fn run_client(driver: Rc<SplitDriver>) {
     for db in DATABASES {
         let mut client = KeyspaceClient {
             worker: (driver.new_worker)(1),
@@ -146,8 +151,8 @@ pub fn plan(seed: u64) -> Plan {
 }
 
 fn check_some_reply_was_checked(outcome: RunStats) -> Result<RunStats, String> {
-    match outcome.keyspace_checks {
-        0 => Err(format!("no keyspace-wide command succeeded: {outcome:?}")),
+    match outcome.keyspace_checks.min(outcome.listener_checks) {
+        0 => Err(format!("a client has checked nothing: {outcome:?}")),
         _ => Ok(outcome),
     }
 }
@@ -182,6 +187,25 @@ fn checkers_detect_a_fan_out_without_the_coverage_check() {
         "a fan-out without the coverage check",
         broken,
         |reason| reason.contains("does not cover each slot once"),
+        |plan| Plan { bug: None, ..plan },
+    );
+}
+
+#[test]
+fn checkers_detect_an_unreported_gap_in_an_event_stream() {
+    let broken = |seed| {
+        let mut plan = moving::two_groups(seed);
+        (plan.bug, plan.faults, plan.nemesis_count) =
+            (Some(Bug::IgnoreEventGaps), vec![Fault::Stop], 1);
+        // Later faults would close the connection of the client that has missed a write.
+        plan.duration = Duration::from_secs(2);
+        (plan.setup.is_cluster_scope, plan.setup.has_slot_moves) = (true, false);
+        plan
+    };
+    expect_bug_detected(
+        "an unreported gap",
+        broken,
+        |reason| reason.contains("a Subscriber client"),
         |plan| Plan { bug: None, ..plan },
     );
 }

@@ -84,7 +84,7 @@ impl SplitDriver {
         }
         self.spawn(self.global_clients.clone().run());
         if self.cluster.setup.is_cluster_scope {
-            self.spawn(crate::scope::run_client(self.clone()));
+            crate::scope::start(&self);
         }
         if self.cluster.setup.has_slot_moves {
             moving::start(&self);

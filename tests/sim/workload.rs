@@ -61,7 +61,11 @@ pub fn classify_reply(
                 "UNCERTAIN" => refused(EventKind::Info, error),
                 "CLUSTERDOWN" | "LOADING" | "BUSY" | "SHUTDOWN" | "MISCONF" | "TRYAGAIN"
                 | "NOREPLICAS" | "EXECABORT" => refused(EventKind::Fail, error),
-                "MOVED" if cluster.setup.has_multiple_groups() && is_blocking(request) => {
+                "MOVED"
+                    if cluster.setup.has_multiple_groups()
+                        && !cluster.setup.is_cluster_scope
+                        && is_blocking(request) =>
+                {
                     refused(EventKind::Fail, error)
                 }
                 _ => {
@@ -74,7 +78,7 @@ pub fn classify_reply(
     }
 }
 
-/// Whether the request may block. Such commands get `MOVED` instead of being forwarded to another Raft group.
+/// Whether the request may block. Under `keyspace-scope group`, it gets `MOVED` for another Raft group's key.
 fn is_blocking(request: &str) -> bool {
     request.starts_with("BLPOP") || request.contains(" BLOCK ")
 }
@@ -159,6 +163,15 @@ impl Worker {
         let reply = session
             .send_and_await_last_reply(requests, REPLY_TIMEOUT)
             .await;
+        self.check_reply(session, request, reply)
+    }
+
+    fn check_reply(
+        &self,
+        session: &ClientSession,
+        request: &str,
+        reply: Result<Reply, String>,
+    ) -> Result<Reply, RequestError> {
         self.expect_reply(session, request, &reply);
         if matches!(&reply, Ok(Reply::Error(text)) if text.contains("aborted meanwhile")) {
             let reason = format!("{request} was refused, although nothing could overtake it");
@@ -426,7 +439,17 @@ impl Worker {
             }
         };
         let create = format!("XGROUP CREATE x{key} g 0 MKSTREAM");
-        let reply = self.request(session, &[create, request.clone()]).await;
+        let mut created = session.send(&[create]).remove(0);
+        let reply = session
+            .send_and_await_last_reply(std::slice::from_ref(&request), REPLY_TIMEOUT)
+            .await;
+        // A blocking read outlasts the outage in which the creation of its group has failed.
+        if matches!(&reply, Ok(Reply::Error(text)) if text.starts_with("NOGROUP"))
+            && matches!(created.try_recv(), Ok(Some(Reply::Error(text))) if !text.starts_with("BUSYGROUP"))
+        {
+            return Ok(());
+        }
+        let reply = self.check_reply(session, &request, reply);
         self.history.count_outcome(outcome_kind(&reply));
         let reply = reply?;
         let Reply::Array(streams) = &reply else {

@@ -89,6 +89,19 @@ const ALIAS_A_CLASSES: u32 = EventClass::New as u32 - 1;
 pub struct KeyspaceEvents(u32);
 
 impl KeyspaceEvents {
+    /// The sum of the classes' discriminants, which nodes send each other.
+    pub fn bits(self) -> u32 {
+        self.0
+    }
+
+    pub fn from_bits(bits: u32) -> KeyspaceEvents {
+        KeyspaceEvents(bits)
+    }
+
+    pub fn without(self, class: EventClass) -> KeyspaceEvents {
+        KeyspaceEvents(self.0 & !(class as u32))
+    }
+
     #[inline]
     pub fn has(self, class: EventClass) -> bool {
         self.0 & class as u32 != 0

@@ -49,6 +49,36 @@ pub const KEYSPACE_WALK_STEP_KEYS_MAX: u64 = 2000;
 /// only as far as its slowest shard, which with fewer keys and many shards would be almost nowhere.
 pub const CLUSTER_SCAN_SHARD_KEYS_MIN: usize = 4;
 
+/// How long the source of an event stream holds a poll while it has no events. The empty response is its heartbeat.
+pub const EVENT_POLL_MS: u64 = 250;
+
+/// A listener turns to the group's leader once its source has been silent or stale for this long. That is longer than
+/// an election, because a new stream disconnects the subscribers of notifications.
+pub const EVENT_SOURCE_TIMEOUT_MS: u64 = 2000;
+
+const _: () = assert!(2 * EVENT_POLL_MS < super::TRACKING_LEADERLESS_FLUSH_MS);
+
+/// How long an event stream outlasts its listener's last client, and its source's last poll.
+pub const EVENT_STREAM_IDLE_MS: u64 = 10_000;
+
+/// How long a node's first `SUBSCRIBE` or `CLIENT TRACKING` waits for the streams of all groups.
+pub const EVENT_STREAM_START_MS: u64 = 1000;
+
+/// The unacknowledged events at which a stream ends: about a million. Streams of one kind share this memory.
+pub const EVENT_STREAM_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// How often a remote wait checks for what no event reports: the end of an outage or of `CLIENT PAUSE`, and stream
+/// entries that have become idle.
+pub const REMOTE_WAIT_RETRY_MS: u64 = 100;
+
+/// How long a blocking command over several slots waits for a silent group, before it takes its other keys out of order.
+pub const REMOTE_WAIT_ORDER_MS: u64 = 1000;
+
+/// A blocking command over several slots becomes one command for each key, each with a copy of the options. These bound
+/// the keys, and the sum of those copies.
+pub const REMOTE_WAIT_KEYS_MAX: usize = 10_000;
+pub const REMOTE_WAIT_OPTION_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// How long `INFO` with several sections waits for the key counts of all groups. Clients send it to connect, and
 /// operators to diagnose an outage, so it must not wait for a quorum.
 pub const INFO_KEY_COUNTS_TIMEOUT_MS: u64 = 250;

@@ -288,6 +288,13 @@ impl PubSub {
         self.disconnect(self.subscriptions.subscribers_affected_by_gap(gap));
     }
 
+    /// Called when notifications of another Raft group may be missing.
+    pub fn disconnect_notification_subscribers(&mut self) {
+        if self.has_notification_subscribers() {
+            self.disconnect(self.subscriptions.notification_subscribers());
+        }
+    }
+
     fn disconnect(&mut self, ids: impl IntoIterator<Item = u64>) {
         for id in ids {
             if self.subscriptions.is_subscribed(id) {

@@ -118,7 +118,7 @@ const COMMANDS_WITHOUT_WRITE_EVENT: &[&str] = &[
 
 /// The `notify-keyspace-events` setting, precomputed for cheap checks on the request path.
 #[derive(Debug, Default)]
-pub(super) struct NotificationSettings {
+pub struct NotificationSettings {
     classes: KeyspaceEvents,
     events: EventSet,
     is_on: bool,
@@ -147,6 +147,27 @@ impl NotificationSettings {
             is_on,
         }
     }
+
+    /// The keyspace events that commands have to report.
+    #[inline]
+    pub fn required_key_events(&self) -> EventSet {
+        self.events
+    }
+
+    /// The notifications for a command's changes.
+    pub fn enabled_events<'c>(
+        &self,
+        spec: &Spec,
+        args: Args<'_>,
+        changes: &'c [Change],
+    ) -> Vec<RedisEvent<'c>> {
+        if !self.is_on {
+            return Vec::new();
+        }
+        let mut events = redis_events(spec, args, changes);
+        events.retain(|(class, ..)| self.classes.has(*class));
+        events
+    }
 }
 
 impl PubSub {
@@ -169,44 +190,65 @@ impl PubSub {
 
     /// Whether notifications are on and a connection of this core may receive them.
     pub fn has_notification_subscribers(&self) -> bool {
-        self.notifications.is_on && self.subscriptions.notification_subscriptions > 0
+        self.notifications.is_on && self.has_notification_subscriptions()
+    }
+
+    /// The same, whether or not notifications are on.
+    pub fn has_notification_subscriptions(&self) -> bool {
+        self.subscriptions.notification_subscriptions > 0
     }
 
     /// Notifies this node's subscribers of what a command changed.
     pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
-        if self.notifications.is_on {
-            for (class, name, change) in redis_events(spec, args, changes) {
-                self.publish_event(class, name, change.db, &change.key.as_bytes());
-                let classes = self.notifications.classes;
-                if class == EventClass::Hash && classes.has(class) && !change.fields.is_empty() {
-                    subkeys::for_each_message(classes, name, change, |channel, message| {
-                        self.publish_local(channel, message);
-                    });
-                }
-            }
+        for (class, name, change) in self.notifications.enabled_events(spec, args, changes) {
+            let fields = Vec::from_iter(change.fields.iter().map(Text::as_bytes));
+            self.publish_event(
+                class as u32,
+                name.as_bytes(),
+                (change.db, &change.key.as_bytes()),
+                &fields,
+            );
         }
     }
 
     /// Sends `keymiss` events for keys that a read did not find.
     pub fn notify_misses(&mut self, db: u8, keys: &[Text]) {
         for key in keys {
-            self.publish_event(EventClass::Miss, "keymiss", db, &key.as_bytes());
+            self.publish_event::<&[u8]>(
+                EventClass::Miss as u32,
+                b"keymiss",
+                (db, &key.as_bytes()),
+                &[],
+            );
         }
     }
 
-    fn publish_event(&mut self, class: EventClass, name: &str, db: u8, key: &[u8]) {
+    /// Notifies this node's subscribers of an event of any Raft group. `class` is an [`EventClass`].
+    pub fn publish_event<F: AsRef<[u8]>>(
+        &mut self,
+        class: u32,
+        name: &[u8],
+        (db, key): (u8, &[u8]),
+        fields: &[F],
+    ) {
         let classes = self.notifications.classes;
-        if !classes.has(class) {
+        if classes.bits() & class == 0 {
             return;
         }
-        if classes.has(EventClass::Keyspace) {
-            let mut channel = format!("__keyspace@{db}__:").into_bytes();
-            channel.extend_from_slice(key);
-            self.publish_local(&channel, name.as_bytes());
+        for (channel_class, kind, subject, message) in [
+            (EventClass::Keyspace, "keyspace", key, name),
+            (EventClass::Keyevent, "keyevent", name, key),
+        ] {
+            if classes.has(channel_class) {
+                let mut channel = format!("__{kind}@{db}__:").into_bytes();
+                channel.extend_from_slice(subject);
+                self.publish_local(&channel, message);
+            }
         }
-        if classes.has(EventClass::Keyevent) {
-            let channel = format!("__keyevent@{db}__:{name}");
-            self.publish_local(channel.as_bytes(), key);
+        if class == EventClass::Hash as u32 && !fields.is_empty() {
+            subkeys::for_each_message(classes, name, (db, key), fields, |channel, message| {
+                self.publish_local(channel, message)
+            });
         }
     }
 }

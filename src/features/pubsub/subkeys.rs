@@ -1,7 +1,6 @@
 //! Subkey notifications: keyspace notifications that name the changed hash fields, in Redis 8.8's four formats.
 
 use crate::base::config::{EventClass, KeyspaceEvents};
-use crate::data::keyspace::Change;
 
 /// The classes that each enable one kind of channel.
 pub(super) const CHANNEL_CLASSES: [EventClass; 4] = [
@@ -18,19 +17,18 @@ fn with_length(bytes: &[u8]) -> Vec<u8> {
 /// Calls `publish` with the channel and the message of each notification that `classes` enable for the event `name`.
 pub(super) fn for_each_message(
     classes: KeyspaceEvents,
-    name: &str,
-    change: &Change,
+    name: &[u8],
+    (db, key): (u8, &[u8]),
+    changed_fields: &[impl AsRef<[u8]>],
     mut publish: impl FnMut(&[u8], &[u8]),
 ) {
-    let (key, name) = (&*change.key.as_bytes(), name.as_bytes());
-    let fields: Vec<_> = change
-        .fields
+    let fields: Vec<_> = changed_fields
         .iter()
-        .map(|field| with_length(&field.as_bytes()))
+        .map(|field| with_length(field.as_ref()))
         .collect();
     let fields = &fields.join(&b',')[..];
     let mut send = |kind: &str, channel: &[&[u8]], message: &[&[u8]]| {
-        let prefix = format!("__{kind}@{}__:", change.db);
+        let prefix = format!("__{kind}@{db}__:");
         publish(
             &[prefix.as_bytes(), &channel.concat()].concat(),
             &message.concat(),
@@ -44,8 +42,8 @@ pub(super) fn for_each_message(
     }
     // A line feed ends the key in this channel's name, so a key that contains one has no such channel.
     if classes.has(EventClass::SubkeyspaceItem) && !key.contains(&b'\n') {
-        for field in &change.fields {
-            send("subkeyspaceitem", &[key, b"\n", &field.as_bytes()], &[name]);
+        for field in changed_fields {
+            send("subkeyspaceitem", &[key, b"\n", field.as_ref()], &[name]);
         }
     }
     if classes.has(EventClass::SubkeyspaceEvent) {

@@ -1,6 +1,6 @@
 //! The pub/sub subscriptions of one core's connections. A *name* is a channel name or a subscribed pattern.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -48,7 +48,7 @@ pub(super) struct Subscriptions {
 }
 
 /// Whether a subscription may match a channel of the keyspace notifications.
-fn may_match_keyspace_notifications(kind: SubscriptionKind, name: &[u8]) -> bool {
+pub fn may_match_keyspace_notifications(kind: SubscriptionKind, name: &[u8]) -> bool {
     let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
     let wildcard = wildcard.filter(|_| kind == SubscriptionKind::Pattern);
     let matches = |prefix: &[u8]| {
@@ -223,6 +223,23 @@ impl Subscriptions {
                 found(Some(pattern), ids);
             }
         }
+    }
+
+    /// The connections that may receive keyspace notifications, in ascending order. O(subscriptions).
+    pub fn notification_subscribers(&self) -> BTreeSet<u64> {
+        let has_match = |names: &SubscribedNames| {
+            [SubscriptionKind::Channel, SubscriptionKind::Pattern]
+                .into_iter()
+                .any(|kind| {
+                    names[kind as usize]
+                        .iter()
+                        .any(|name| may_match_keyspace_notifications(kind, name))
+                })
+        };
+        let clients = self.names_by_client.iter();
+        clients
+            .filter_map(|(id, names)| has_match(names).then_some(*id))
+            .collect()
     }
 
     /// The connections that have missed one of the dropped messages that `gap` records.

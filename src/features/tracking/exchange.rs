@@ -145,7 +145,11 @@ impl Tracking {
         }
     }
 
-    fn notify_readers(&mut self, (key, readers): KeyWithReaders, writer: Option<ClientRef>) {
+    pub(super) fn notify_readers(
+        &mut self,
+        (key, readers): KeyWithReaders,
+        writer: Option<ClientRef>,
+    ) {
         let invalidation = Invalidation::from_keys([&*key].into_iter());
         for reader in readers {
             let read = &mut self.pending_invalidations[reader.core()].for_readers;

@@ -1,7 +1,9 @@
 //! Client-side caching (`CLIENT TRACKING`). Each core has one [`Tracking`].
 //!
 //! Every node applies every write and sends invalidations to its own connections, so tracking needs no messages between
-//! nodes. The core that runs a key's shard records the connections that have read the key. When the key changes, each
+//! the nodes of a Raft group; for other groups' keys, see `remote.rs`.
+//!
+//! The core that runs a key's shard records the connections that have read the key. When the key changes, each
 //! of them gets one invalidation, and the record is removed. In `BCAST` mode a connection gets an invalidation for
 //! every changed key that starts with one of its prefixes. As in Redis, keys are tracked by name, regardless of the
 //! database.
@@ -27,6 +29,7 @@ mod flags;
 mod message;
 mod observer;
 mod prefixes;
+mod remote;
 mod table;
 
 pub use commands::{clear_caching_override, set_caching_override};

@@ -41,13 +41,18 @@ impl Tracking {
         // Commands with this route, such as `FLUSHALL`, change entire databases on all shards. Every core gets the
         // message before its next read.
         if spec.route == Route::WriteAll(Combine::First) {
-            self.on_flush();
-            self.send_to_other_cores(|| TrackingMessage::Flushed, out);
+            self.flush_all_cores(out);
         }
         let caller = caller.filter(|caller| caller.is_tracked());
         if let Some(by) = caller.and_then(ClientRef::from_caller) {
             self.on_read(by, spec, args, out);
         }
+    }
+
+    /// Makes all cores forget their readers, and their clients drop their caches.
+    pub fn flush_all_cores(&mut self, out: &mut impl Outbox<TrackingMessage>) {
+        self.on_flush();
+        self.send_to_other_cores(|| TrackingMessage::Flushed, out);
     }
 
     /// Records the keys that a tracking connection's command has read.

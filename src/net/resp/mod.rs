@@ -26,7 +26,7 @@ pub use encode::{
 };
 pub use hex_float::HexFloat;
 pub use number::{format_double, parse_double, parse_int};
-pub use parse::{Token, parse, parse_first_line, reply_len};
+pub use parse::{Token, is_null_reply, parse, parse_first_line, reply_len};
 pub use reply::{Error, Reply};
 pub use size::{CommandCost, request_bytes, request_bytes_bound};
 pub use translate::translate;

@@ -30,6 +30,11 @@ pub enum Token<'b> {
     Unknown,
 }
 
+/// Whether an encoded reply is a null of either protocol.
+pub fn is_null_reply(reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+}
+
 impl<'b> Token<'b> {
     /// Takes the first token off `rest`. `None` if it is incomplete, or its length is not a number.
     #[inline]

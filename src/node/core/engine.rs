@@ -27,6 +27,7 @@ use crate::data::keyspace::VictimSearch;
 use crate::features::eventual::{EventualRunner, EventualState};
 use crate::net::resp::Error;
 use crate::node::cluster::view::ClusterView;
+use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
@@ -239,9 +240,10 @@ impl Engine {
             if let Some(cluster) = &raft.cluster {
                 cluster.rpc.scripts.replace(shared.scripts.clone());
             }
-            raft.groups
-                .iter()
-                .for_each(|groups| groups.attach_usage(shared.usage.clone()));
+            if let Some(groups) = &raft.groups {
+                groups.attach_usage(shared.usage.clone());
+                groups.attach_event_filter(shared.event_filter.clone());
+            }
         }
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let sentinel_clients =
@@ -335,6 +337,12 @@ impl Engine {
             Some(message) => Error::new(format!("LOADING {message}")),
             None => Error::new(text),
         }
+    }
+
+    /// `None` except on the Raft core of a node with a peer port.
+    #[inline]
+    pub(in crate::node) fn groups(&self) -> Option<&Rc<Groups>> {
+        self.raft.as_ref()?.groups.as_ref()
     }
 
     /// What `HELLO` says about this node.

@@ -19,6 +19,7 @@ use crate::features::eventual;
 use crate::features::pubsub;
 use crate::features::tracking;
 use crate::node::cluster::digests::DigestSample;
+use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, Routes};
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
@@ -27,7 +28,8 @@ use crate::node::raft_status::NodeStatus;
 use crate::psync;
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::shard::{
-    BatchOrigin, Caller, Delivery, ForwardedCommand, ShardMessage, UnblockReason, WaiterId,
+    BatchOrigin, Caller, Delivery, ForwardedCommand, RemoteWait, ShardMessage, UnblockReason,
+    WaiterId,
 };
 
 use super::scatter_gather::{CoreRequest, CoreResponse};
@@ -100,11 +102,38 @@ pub enum Message {
     ForwardReplies(Vec<ForwardedCommandReply>),
     /// From the Raft core: the address of each Raft group's leader.
     Routes(Routes),
+    Scope(Box<ScopeMessage>),
     PubSub(pubsub::Message),
     Tracking(Box<tracking::TrackingMessage>),
     Psync(psync::Message),
     /// A message about the eventually consistent databases.
     Eventual(eventual::Message),
+}
+
+/// A message about remote waits or event streams, under `keyspace-scope cluster`.
+pub enum ScopeMessage {
+    /// To the Raft core, like the next five.
+    StartWait(RemoteWait),
+    EndWait(WaiterId, UnblockReason),
+    UserChanged(WaiterId, Arc<User>),
+    /// The sender has clients that need the other groups' events of this kind.
+    Listen(EventKind),
+    /// Events of the sender's shard.
+    Events(EventKind, Bytes),
+    /// The sender's shard has installed a checkpoint.
+    EntriesSkipped,
+    /// To the core of a client whose blocking command a shard cannot run.
+    HandedBack(RemoteWait),
+    /// From the Raft core: whether the streams of this kind are open.
+    Listening(EventKind, bool),
+    /// From the Raft core: notifications of another group may be missing.
+    NotificationGap,
+}
+
+impl From<ScopeMessage> for Message {
+    fn from(message: ScopeMessage) -> Message {
+        Message::Scope(message.into())
+    }
 }
 
 /// A batch of RESP-encoded replies, concatenated in `bytes`.

@@ -8,6 +8,7 @@ pub mod busy_core;
 pub mod command_log;
 pub mod engine;
 pub mod event;
+mod event_recorder;
 pub mod eventual_host;
 mod expiry;
 pub mod hot_keys;

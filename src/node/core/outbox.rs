@@ -13,6 +13,7 @@ use crate::base::layout::Layout;
 use crate::base::metrics::{AclLogEntry, CoreMetrics, Counters, Timing};
 use crate::catalog::Catalog;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
+use crate::command::wait_parts::ReadyKey;
 use crate::command::{
     ChangeOrigin, Fanout, Flags, Listener, LongScript, PermissionDenial, Spec, mutation,
 };
@@ -24,14 +25,16 @@ use crate::features::pubsub::{PubSub, for_each_change_feed_record};
 use crate::features::tracking::{self, ClientRef, Tracking};
 use crate::net::resp::{Args, CommandCost, Error, Reply, encode_bulk, request_bytes_bound};
 use crate::node::cluster::digests::DigestSample;
+use crate::node::groups::events::EventKind;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
 use crate::rt::mesh::{Mesh, Outbox};
-use crate::shard::{Caller, Delivery, ForwardedCommand, Host, ShardMessage, WaiterId};
+use crate::shard::{Caller, Delivery, ForwardedCommand, Host, RemoteWait, ShardMessage, WaiterId};
 
 use super::busy_core::CoreScripts;
 use super::command_log::{CostObservers, Sender};
-use super::message::{Mailbox, Message, Replies};
+use super::event_recorder::EventRecorder;
+use super::message::{Mailbox, Message, Replies, ScopeMessage};
 use super::monitors::Monitors;
 use super::pop_tracker::PopTracker;
 use super::routing_state::RoutingState;
@@ -60,6 +63,7 @@ pub(in crate::node) struct Outboxes {
     pub tracking: Tracking,
     pub psync: Primary,
     pub routing: RoutingState,
+    pub events: EventRecorder,
     pub pops: PopTracker,
     pub scripts: CoreScripts,
     /// The keyspace events that must be recorded for notifications, client tracking, the change feed or Redis replicas.
@@ -105,6 +109,10 @@ impl Outboxes {
             tracking: Tracking::new(core, layout, shared.trackers),
             psync: Primary::new(shared.has_replicas, layout.raft_core, replicas),
             routing: RoutingState::new(shared.usage),
+            events: EventRecorder::new(
+                shared.event_filter,
+                raft.and_then(|raft| raft.groups.clone()),
+            ),
             pops: PopTracker::default(),
             scripts: CoreScripts::new(core, shared.scripts),
             wanted_events: EventSet::NONE,
@@ -152,6 +160,7 @@ impl Outboxes {
                 .union(tracking::INVALIDATING_EVENTS),
             (_, Some(_)) => self.pubsub.required_key_events().union(CHANGE_FEED_EVENTS),
         };
+        self.wanted_events = self.wanted_events.union(self.events.refresh());
         if self.psync.is_active() {
             self.wanted_events = self.wanted_events.union(EventSet::CHANGES_AND_PROPAGATION);
         }
@@ -197,6 +206,9 @@ impl Outboxes {
             }
         }
         self.pubsub.notify(spec, args, changes);
+        if !self.events.filter().is_empty() {
+            self.events.record_changes(spec, args, changes);
+        }
         if self.tracking.is_active() {
             self.tracking.on_changes(client, changes, &mut self.mailbox);
         }
@@ -254,7 +266,14 @@ impl Outboxes {
         self.send(core, Message::Response(request_id, Box::new(response)));
     }
 
+    #[inline]
+    fn send_events(&mut self) {
+        self.events
+            .send_to(self.layout.raft_core, &mut self.mailbox);
+    }
+
     pub(in crate::node) fn flush(&mut self, counters: &mut Counters) {
+        self.send_events();
         if self.layout.cores == 1 {
             return self.pubsub.mark_sent_to_cores();
         }
@@ -453,6 +472,19 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         }
     }
 
+    fn hand_back_wait(&mut self, wait: RemoteWait) {
+        self.outbox
+            .send(wait.caller.origin(), ScopeMessage::HandedBack(wait).into());
+    }
+
+    fn on_key_ready(&mut self, db: u8, key: &[u8], ready: ReadyKey) {
+        self.outbox.events.record_ready_key(db, key, ready);
+    }
+
+    fn on_database_ready(&mut self) {
+        self.outbox.events.record_all_keys(EventKind::ReadyKey);
+    }
+
     fn on_blocked(
         &mut self,
         origin: usize,
@@ -461,11 +493,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         retries_immediately: bool,
     ) -> bool {
         let wait = WaitHandle {
-            shard: self
-                .outbox
-                .layout
-                .shard_on(self.outbox.core)
-                .unwrap_or_default(),
+            shard: self.outbox.layout.shard_on(self.outbox.core),
             waiter,
             retries_immediately,
         };
@@ -507,7 +535,11 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             // Pub/sub messages must precede the client replies that these lead to (see `Outboxes::flush`), and a key's
             // notifications must precede those that the key's next shard sends.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
-            if moves_keys && self.outbox.pubsub.has_notifications() {
+            let has_remote_subscribers = self.outbox.events.filter().has(EventKind::Notification);
+            if moves_keys && has_remote_subscribers {
+                self.outbox.send_events();
+            }
+            if moves_keys && (has_remote_subscribers || self.outbox.pubsub.has_notifications()) {
                 self.outbox.mailbox.mesh.fence();
             }
         }

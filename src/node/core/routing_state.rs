@@ -8,12 +8,22 @@ use crate::catalog::{Catalog, ServedSlots};
 use crate::command::session::Session;
 use crate::command::{Sha, Spec, is_keyspace_wide};
 use crate::node::groups::Routes;
+use crate::node::groups::events::EventKind;
 use crate::node::groups::usage::{CoreCommandCounts, PartitioningStats, SplitImpact};
-use crate::shard::ForwardedCommand;
+use crate::shard::{ForwardedCommand, RemoteWait};
 
 /// The maximum number of scripts that a core remembers until they appear in the replicated script cache. That cache is
 /// part of the *catalog*, the replicated state other than keys.
 const UNREPLICATED_SCRIPTS_MAX: usize = 16;
+
+/// What a core knows of its node's event streams of one kind.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum StreamStatus {
+    #[default]
+    Closed,
+    Requested,
+    Open,
+}
 
 #[derive(Default)]
 pub struct RoutingState {
@@ -28,6 +38,10 @@ pub struct RoutingState {
     pub routes: Routes,
     /// Commands to forward to other groups. They go to the core that runs Raft at the end of the event loop iteration.
     pub forwards: Vec<ForwardedCommand>,
+    /// Blocking commands that shards have handed back, behind earlier requests of their connections.
+    pub handed_back_waits: Vec<RemoteWait>,
+    /// By [`EventKind`].
+    pub event_streams: [StreamStatus; EventKind::ALL.len()],
     /// The node-wide statistics for partitioning: shard sizes, and commands that a split would affect.
     pub usage: PartitioningStats,
     /// This core's counts of the commands that a split would affect, not yet added to `usage`.
@@ -64,6 +78,13 @@ impl RoutingState {
             != self.owned_slots;
         self.slots_changed |= owns_others;
         (serves_others, owns_others)
+    }
+
+    pub fn set_listening(&mut self, kind: EventKind, is_listening: bool) {
+        self.event_streams[kind as usize] = match is_listening {
+            true => StreamStatus::Open,
+            false => StreamStatus::Closed,
+        };
     }
 
     /// Counts a cross-slot command, which a partitioned cluster would refuse.

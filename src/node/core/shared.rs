@@ -7,6 +7,7 @@ use crate::base::metrics::CommandLogKind;
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
+use crate::node::groups::events::SharedEventFilter;
 use crate::node::groups::usage::PartitioningStats;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::script_watch::ScriptWatch;
@@ -22,6 +23,8 @@ pub struct SharedState {
     pub pubsub: pubsub::Shared,
     pub trackers: TrackingFlags,
     pub has_replicas: HasReplicas,
+    /// The key events that nodes of other groups have asked for.
+    pub event_filter: SharedEventFilter,
     /// The writer of the change feed (change data capture), if the feed is enabled.
     pub change_feed: Option<FeedWriter>,
     /// The file in which the node saves its ACL users; `None` on a simulated disk.
@@ -48,6 +51,7 @@ impl SharedState {
             pubsub: pubsub::Shared::new(cores),
             trackers: TrackingFlags::new(cores),
             has_replicas: HasReplicas::default(),
+            event_filter: SharedEventFilter::default(),
             change_feed: None,
             user_file: None,
             next_command_log_ids: Arc::default(),

@@ -14,7 +14,7 @@ use crate::command::{CATALOG_CHANGE_ID, mutation, users};
 use crate::data::acl::User;
 use crate::net::resp::{Error, encode_error};
 use crate::node::core::engine::Engine;
-use crate::node::core::message::Message;
+use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::order::submission::internal_caller;
 use crate::shard::{UnblockReason, WaiterId};
 
@@ -45,15 +45,12 @@ impl Engine {
         if let Some(raft) = &self.raft {
             raft.on_catalog_change(&catalog);
         }
-        // A Redis replica would go on with the keys of this group alone. Its next `PSYNC` is refused.
-        if let Some(raft) = &self.raft
-            && catalog.is_partitioned()
-            && catalog.is_cluster_scope()
-            && !self.catalog.is_cluster_scope()
+        let before = std::mem::replace(&mut self.catalog, catalog);
+        if self.catalog.is_partitioned()
+            && self.catalog.is_cluster_scope() != before.is_cluster_scope()
         {
-            raft.state_machine.replicas.force_full_resync();
+            self.on_scope_change();
         }
-        self.catalog = catalog;
         let (has_new_served_slots, has_new_owned_slots) =
             self.outbox.routing.on_catalog_change(&self.catalog);
         if has_new_served_slots || has_new_owned_slots {
@@ -228,12 +225,17 @@ impl Engine {
             let (wait, user) = (client.blocking.wait(), client.session.login.user().cloned());
             match (wait, user) {
                 (Some(wait), Some(user)) => {
-                    let core = self.layout.core_of(wait.shard);
-                    match core == self.core {
-                        true => self.recheck_waiter(wait.waiter, &user, clients),
-                        false => self
+                    match wait.shard.map(|shard| self.layout.core_of(shard)) {
+                        Some(core) if core == self.core => {
+                            self.recheck_waiter(wait.waiter, &user, clients)
+                        }
+                        Some(core) => self
                             .outbox
                             .send(core, Message::UserChanged(wait.waiter, user)),
+                        None => self.outbox.send(
+                            self.layout.raft_core,
+                            ScopeMessage::UserChanged(wait.waiter, user).into(),
+                        ),
                     }
                 }
                 _ => self.deferred.clients_with_changed_user.push(id),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
-use crate::node::core::message::Message;
+use crate::node::core::message::{Message, ScopeMessage};
 use crate::rt::{self, Parker};
 use crate::shard::{InstallStep, SnapshotStep};
 
@@ -120,6 +120,8 @@ impl Engine {
                 return false;
             }
             InstallStep::Finished => {
+                self.outbox
+                    .send(self.layout.raft_core, ScopeMessage::EntriesSkipped.into());
                 self.outbox
                     .tracking
                     .on_snapshot_installed(&mut self.outbox.mailbox);

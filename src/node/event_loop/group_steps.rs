@@ -8,6 +8,7 @@ use crate::base::slot::Placement;
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
+use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, NO_PEER_PORT_ERROR};
 use crate::shard::{ForwardedCommand, Shard};
 
@@ -30,7 +31,11 @@ impl Engine {
 
     /// Raft core: queues commands for other groups.
     pub(super) fn queue_forwards(&mut self, forwards: Vec<ForwardedCommand>, is_overdue: bool) {
-        if let Some(groups) = self.raft.as_ref().and_then(|raft| raft.groups.as_ref()) {
+        self.outbox.refresh_observers();
+        if self.outbox.tracking.is_active() {
+            self.track_forwarded_commands(&forwards);
+        }
+        if let Some(groups) = self.groups() {
             return groups.queue_for_forwarding(forwards, is_overdue);
         }
         let refuse = |forward: ForwardedCommand| {
@@ -42,7 +47,7 @@ impl Engine {
     /// Raft core: sends the replies of other groups to their connections' cores. Returns whether there were any.
     #[inline]
     pub(super) fn collect_forward_replies(&mut self) -> bool {
-        let groups = self.raft.as_ref().and_then(|raft| raft.groups.as_ref());
+        let groups = self.groups();
         let replies = groups
             .map(|groups| groups.take_replies())
             .unwrap_or_default();
@@ -145,6 +150,7 @@ impl Engine {
     /// Called when the group's slots have changed. Invalidates all client-side caches and forces Redis replicas into a
     /// full resync, because the log has no per-key changes for the keys that moved. A pause does only the former.
     pub(super) fn on_slots_changed(&mut self, has_new_owner: bool) {
+        self.outbox.events.record_all_keys(EventKind::Invalidation);
         self.outbox.tracking.clear_readers();
         self.outbox
             .tracking
@@ -189,6 +195,7 @@ impl Engine {
     /// Reports this core's partitioning statistics. On the Raft core, also runs the periodic work for multiple groups,
     /// and sends changed routes to all cores. Called about ten times a second.
     pub(super) fn tick_groups(&mut self) {
+        self.renew_event_demands();
         self.publish_split_statistics();
         self.report_key_cleanup_status();
         let Some(raft) = &self.raft else {

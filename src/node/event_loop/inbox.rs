@@ -15,13 +15,15 @@ use crate::net::resp::{Error, encode, encode_error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
-use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
+use crate::node::groups::events::EventKind;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::NodeStatus;
-use crate::shard::{BatchOrigin, Caller, Delivery, Host, Shard, ShardMessage, UnblockReason};
+use crate::shard::{
+    BatchOrigin, Caller, Delivery, Host, REMOTE_ORIGIN_CORE, Shard, ShardMessage, UnblockReason,
+};
 
 impl Engine {
     /// Handles messages from other cores and from the sequencer. Returns whether there were any.
@@ -47,6 +49,7 @@ impl Engine {
         did_work |= self.receive_from_peers();
         did_work |= self.dispatch_sequencer_output(clients);
         did_work |= self.collect_forward_replies();
+        did_work |= self.collect_group_output();
         while let Some(message) = self.outbox.mailbox.to_self.pop_front() {
             did_work = true;
             self.handle_message(self.core, message, clients);
@@ -55,6 +58,7 @@ impl Engine {
         did_work |= self.put_back_undelivered_pops();
         did_work |= self.resubmit_woken_waiters(clients);
         did_work |= self.rerun_scripts(clients);
+        self.restart_handed_back_waits(clients);
         self.retry_deferred_unblocks(clients);
         did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
@@ -275,11 +279,7 @@ impl Engine {
             Message::RepliesFromLeader(batch, proxied) => {
                 self.on_leader_replies(&batch, &proxied, clients);
             }
-            Message::ProxiedReply(caller, reply) => {
-                if let Some(raft) = &self.raft {
-                    raft.sequencer.on_proxied_reply(&caller, reply);
-                }
-            }
+            Message::ProxiedReply(caller, reply) => self.on_proxied_reply(&caller, reply),
             Message::ReplayDelivered => self.startup.is_recovering = true,
             Message::ReplayApplied => self.on_replay_applied(),
             Message::CaughtUp => self.user_source.on_first_read_index(),
@@ -287,6 +287,7 @@ impl Engine {
             Message::Status(status) => self.on_status(status),
             Message::Forward(forwards, overdue) => self.queue_forwards(forwards, overdue),
             Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),
+            Message::Scope(message) => self.on_scope_message(*message),
             Message::Routes(routes) => self.outbox.routing.routes = routes,
             Message::Catalog(catalog) => self.on_catalog_change(catalog),
             Message::ShardSnapshotDone(result) => {
@@ -359,6 +360,12 @@ impl Engine {
         }
     }
 
+    fn on_proxied_reply(&self, caller: &Caller, reply: Vec<u8>) {
+        if let Some(raft) = &self.raft {
+            raft.sequencer.on_proxied_reply(caller, reply);
+        }
+    }
+
     fn on_submission(&mut self, submission: Submission) {
         if submission.is_immediate {
             self.last_log_independent_work_ms = self.now_ms;
@@ -412,6 +419,7 @@ impl Engine {
             return;
         };
         let written = !delivery.payload.is_empty();
+        shard.set_has_remote_waiters(self.outbox.events.filter().has(EventKind::ReadyKey));
         shard.deliver(delivery);
         shard.run_within_budget(&mut self.outbox.shard_host(&mut self.metrics, clients));
         self.release_applied_bytes();

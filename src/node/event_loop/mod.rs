@@ -23,6 +23,7 @@ mod main_task;
 mod overdue;
 mod pops;
 mod reclaim;
+mod scope_steps;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod simulated;

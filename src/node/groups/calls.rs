@@ -52,7 +52,7 @@ impl Groups {
     /// Whether the event loop has commands to forward, or replies to pass to clients.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.forwarder.borrow().has_work()
+        self.forwarder.borrow().has_work() || !self.output.borrow().is_empty()
     }
 
     #[inline]

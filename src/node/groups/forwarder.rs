@@ -55,9 +55,16 @@ pub struct ForwardedCommandReply {
 impl ForwardedCommandReply {
     pub fn local_error(caller: Caller, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
         ForwardedCommandReply {
-            caller,
-            reply: format!("-{text}\r\n").into(),
             is_local_error: true,
+            ..ForwardedCommandReply::new(caller, format!("-{text}\r\n").into())
+        }
+    }
+
+    pub(super) fn new(caller: Caller, reply: Bytes) -> ForwardedCommandReply {
+        ForwardedCommandReply {
+            caller,
+            reply,
+            is_local_error: false,
             has_timed_out: false,
             write_position: None,
             fan_out_write_positions: Vec::new(),
@@ -438,13 +445,8 @@ impl Forwarder {
                     index,
                     replies: [reply],
                 } if !reply.is_empty() => self.replies.push(ForwardedCommandReply {
-                    caller,
-                    reply: std::mem::take(reply),
-                    is_local_error: false,
-                    has_timed_out: false,
                     write_position: (!caller.is_read).then_some((target.group, index)),
-                    fan_out_write_positions: Vec::new(),
-                    returned_command: None,
+                    ..ForwardedCommandReply::new(caller, std::mem::take(reply))
                 }),
                 ItemResult::Replied { .. } | ItemResult::Retry => retries.push(item),
                 ItemResult::Uncertain => {

@@ -16,6 +16,8 @@
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
 //! | `serve` | runs the commands that nodes of other groups forward to this group |
+//! | `fan_out`, `waits`, `parts` | run keyspace-wide and blocking commands as parts, under `keyspace-scope cluster` |
+//! | `events` | brings other groups' key events to this node's blocked, tracking and subscribed clients |
 //! | `mirror` | copies the shared catalog from the first group, which owns slot 0 |
 //! | `usage` | tracks shard sizes, and client commands that a split would affect |
 //!
@@ -37,6 +39,7 @@
 //! - `RunForwardedCommands` (81): the target group (u16), whether the commands change the shared catalog, then the
 //!   commands (see `order::remote`). For the response, see `serve`.
 //! - `MoveSlots` (91): see `moves/calls.rs`.
+//! - `PollKeyEvents` (92): see `events`.
 //! - `WaitForForwardedWriteAcks` (82): the group (u16), a log index (u64), the required number of replicas (u8),
 //!   whether the entry must be on their disks, and a timeout in ms (u16). The response is the number of replicas that
 //!   have the entry (u8).
@@ -56,6 +59,7 @@
 mod caller;
 mod calls;
 mod decision;
+pub mod events;
 mod fan_out;
 pub mod fence;
 mod forwarder;
@@ -66,11 +70,13 @@ mod maintenance;
 mod mirror;
 pub mod moves;
 mod objections;
+mod parts;
 mod serve;
 mod split;
 pub mod survey;
 mod unowned;
 pub mod usage;
+mod waits;
 mod walk;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -83,6 +89,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
+use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::catalog::{Catalog, SplitAttempt};
@@ -97,6 +104,7 @@ use crate::raft::{CallError, Group, MembershipChangeError, PeerCall, PeerHandler
 use crate::rt::{self, net};
 
 use caller::GossipCaller;
+pub use events::GroupOutput;
 pub use forwarder::ForwardedCommandReply;
 use forwarder::Forwarder;
 use gossip::Gossip;
@@ -124,7 +132,11 @@ pub struct Groups {
     /// The number of Redis replicas that are attached to this node with `PSYNC`.
     redis_replica_count: Cell<usize>,
     forwarder: RefCell<Forwarder>,
-    pending_parts: fan_out::PendingParts,
+    pending_parts: parts::PendingParts,
+    waits: waits::RemoteWaits,
+    event_source: RefCell<events::Source>,
+    event_listener: RefCell<events::Listener>,
+    output: RefCell<Vec<GroupOutput>>,
     gossip: Gossip,
     split_lock: TaskLock,
     maintenance_lock: TaskLock,
@@ -172,7 +184,11 @@ impl Groups {
             usage: RefCell::default(),
             redis_replica_count: Cell::new(0),
             forwarder: RefCell::default(),
-            pending_parts: fan_out::PendingParts::default(),
+            pending_parts: parts::PendingParts::default(),
+            waits: waits::RemoteWaits::default(),
+            event_source: RefCell::default(),
+            event_listener: RefCell::default(),
+            output: RefCell::default(),
             split_lock: TaskLock::default(),
             maintenance_lock: TaskLock::default(),
             urgent_maintenance_lock: TaskLock::default(),
@@ -223,6 +239,13 @@ impl Groups {
         self.redis_replica_count.set(replicas);
         self.apply_split_decisions();
         self.gossip_when_due();
+        if !self.waits.is_empty() {
+            self.listen(events::EventKind::ReadyKey);
+        }
+        self.update_event_demands();
+        self.event_source
+            .borrow_mut()
+            .end_idle_streams(clock::monotonic_ms());
         if self.cluster.group_map.borrow().version() > 0 || self.catalog().is_partitioned() {
             self.expire_calls();
             self.run_split_maintenance();

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::slot::Placement;
+use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{by_name, is_keyspace_wide};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
@@ -168,9 +170,17 @@ impl Groups {
 
 /// Whether `keyspace-scope cluster` keeps the use `name` working after a split.
 fn works_in_cluster_scope(kind: SplitImpact, name: &str) -> bool {
+    let spec = by_name(name.as_bytes());
     match kind {
-        SplitImpact::CrossSlot => false,
-        SplitImpact::PerGroup => by_name(name.as_bytes()).is_some_and(is_keyspace_wide),
+        SplitImpact::CrossSlot => {
+            spec.is_some_and(|spec| can_run_as_parts(spec, Placement::CrossSlot))
+        }
+        SplitImpact::PerGroup => {
+            matches!(
+                name,
+                "blocked-clients" | "client-tracking" | "keyspace-notifications"
+            ) || spec.is_some_and(|spec| is_keyspace_wide(spec) || spec.blocking.is_some())
+        }
         SplitImpact::SlotMap => true,
     }
 }

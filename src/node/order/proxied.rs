@@ -20,7 +20,7 @@ use crate::base::error::Unavailable;
 use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::command::{by_id, durability_floor, mutation};
 use crate::net::resp::{Error, Protocol, encode_error};
-use crate::shard::{BatchOrigin, Caller, SHADOW_CLIENT_BITS};
+use crate::shard::{BatchOrigin, Caller, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS};
 use crate::storage::log::Position;
 
 use super::call_id::{CallId, CallMarker};
@@ -33,9 +33,6 @@ use super::remote::{
 };
 use super::sequencer::Sequencer;
 use super::submission::Submission;
-
-/// The placeholder that a proxied batch has instead of the number of its originating core.
-pub const REMOTE_ORIGIN_CORE: usize = usize::MAX;
 
 /// The commands of a proxied call use its key in [`ProxiedClients`], with this bit set, as their client id. The client
 /// ids of real connections never have this bit.
@@ -201,8 +198,8 @@ impl Sequencer {
     }
 
     /// Queues a proxied request. The receiver yields the response, or `None` if the request was rejected without
-    /// running any command; it is cancelled if the outcome is unknown. Returns `None` if the request is malformed or
-    /// has a blocking command.
+    /// running any command; it is cancelled if the outcome is unknown. Returns `None` if the request is malformed.
+    /// A blocking command makes one attempt, and does not block.
     pub fn submit_proxied_request(
         &self,
         request: Bytes,
@@ -351,7 +348,7 @@ fn caller(client: u64, seq: usize, flags: u8) -> Caller {
     }
 }
 
-/// Decodes a request into a batch for `client`. Returns `None` if it is malformed or has a blocking command.
+/// Decodes a request into a batch for `client`. Returns `None` if it is malformed.
 fn decode_submission(
     mut request: Bytes,
     id: Option<CallId>,
@@ -376,9 +373,7 @@ fn decode_submission(
         let is_read = command & COMMAND_FLAG_READ != 0;
         let rest = &mut next[usize::from(is_read)];
         let header = mutation::parse_header(rest)?;
-        if by_id(header.id)?.blocks(mutation::parse_args(rest, header, &mut spans)?) {
-            return None;
-        }
+        by_id(header.id).and(mutation::parse_args(rest, header, &mut spans))?;
         if !is_read {
             flags |= durability_flags(durability_floor(header.id, minimum));
         }

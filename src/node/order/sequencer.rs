@@ -341,6 +341,12 @@ impl Sequencer {
             || state.eviction.has_postponed_search()
     }
 
+    /// Whether this follower cannot keep up with the log, so that the leader serves its clients.
+    pub fn is_proxying(&self) -> bool {
+        let state = self.state.borrow();
+        must_proxy(state.raft_status.role, state.degraded_reason.as_ref())
+    }
+
     /// Whether a proposal is in flight.
     pub fn is_proposing(&self) -> bool {
         !self.state.borrow().proposals.is_empty()

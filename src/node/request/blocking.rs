@@ -17,11 +17,13 @@ use crate::client::{Client, Clients, Flow, Request, WaitHandle};
 use crate::command::{Route, mutation};
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
-use crate::node::core::message::Message;
+use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::outbox::ShardHost;
 use crate::node::groups::usage::SplitImpact;
 use crate::node::raft_status::RaftRole;
-use crate::shard::{Caller, Shard, UnblockReason, WaiterId, WaiterRetry};
+use crate::shard::{
+    Caller, RemoteWait, Shard, UnblockReason, WaiterId, WaiterRetry, wait_deadline_ms,
+};
 
 use super::dispatch::ShardTarget;
 use super::write::encode_tracked;
@@ -75,14 +77,73 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Unblocks a waiter on its shard's core, which replies to the client.
+    /// Dispatches a command that may block on keys of another group or of several slots; see `groups/waits/`.
+    #[cold]
+    pub(super) fn dispatch_remote_wait(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        durability: Option<Durability>,
+    ) -> Flow {
+        let Request { id, spec, args } = request;
+        // Its parts would not keep their place among the connection's other commands.
+        if !client.is_idle() {
+            return Flow::Retry;
+        }
+        let (hash, seq, mut command) = (
+            command_hash(client, args),
+            client.reserve_ordered_reply(),
+            Vec::new(),
+        );
+        let caller = Caller {
+            is_read: false,
+            is_ordered: true,
+            ..client.caller(self.core, id, seq)
+        };
+        let (pops, to) = (&mut self.outbox.pops, (&mut *client, &caller));
+        encode_tracked(
+            pops,
+            &self.catalog,
+            to,
+            (request, durability),
+            mutation::NO_SINGLE_SLOT,
+            &mut command,
+        );
+        let timeout_ms = spec
+            .blocking
+            .and_then(|blocking| (blocking.timeout_ms)(args));
+        self.submit_remote_wait(RemoteWait {
+            caller,
+            command: command.into(),
+            durability,
+            deadline_ms: wait_deadline_ms(clock::monotonic_ms(), timeout_ms.unwrap_or(0)),
+            is_likely_to_block: client.blocking.did_same_request_block(hash),
+            has_blocked: false,
+        });
+        client.start_blocking_command(hash);
+        Flow::Continue
+    }
+
+    pub(in crate::node) fn submit_remote_wait(&mut self, mut wait: RemoteWait) {
+        wait.durability = Some(self.keyspace_write_durability(wait.durability));
+        self.outbox
+            .send(self.layout.raft_core, ScopeMessage::StartWait(wait).into());
+    }
+
+    /// Unblocks a waiter on the core that holds it, which replies to the client.
     pub(in crate::node) fn unblock_waiter(
         &mut self,
         wait: WaitHandle,
         reason: UnblockReason,
         clients: &mut impl Clients,
     ) {
-        let core = self.layout.core_of(wait.shard);
+        let Some(shard) = wait.shard else {
+            return self.outbox.send(
+                self.layout.raft_core,
+                ScopeMessage::EndWait(wait.waiter, reason).into(),
+            );
+        };
+        let core = self.layout.core_of(shard);
         if core != self.core {
             let message = Message::Unblock(wait.waiter, reason);
             return self.outbox.send(core, message);

@@ -4,11 +4,14 @@
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
-use crate::features::pubsub::{CountsQuery, Scripts, SubscriptionKind};
+use crate::features::pubsub::{
+    CountsQuery, Scripts, SubscriptionKind, may_match_keyspace_notifications,
+};
 use crate::features::tracking::set_caching_override;
 use crate::net::resp::Reply;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
+use crate::node::groups::events::EventKind;
 use crate::node::groups::usage::SplitImpact;
 use crate::psync::{self, Pipe, SyncRequest};
 
@@ -83,6 +86,13 @@ fn subscribe(
     request: Request<'_>,
     kind: SubscriptionKind,
 ) -> Flow {
+    let mut names = request.args.iter_from(1);
+    if client.is_idle()
+        && names.any(|name| may_match_keyspace_notifications(kind, name))
+        && engine.must_wait_for_events(EventKind::Notification)
+    {
+        return Flow::Retry;
+    }
     let flow = engine.outbox.pubsub.subscribe(client, request, kind);
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
@@ -117,6 +127,9 @@ fn subscription_requests(
 
 /// `CLIENT TRACKING ..`
 fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    if request.args.is(2, "on") && engine.must_wait_for_events(EventKind::Invalidation) {
+        return Flow::Retry;
+    }
     let out = &mut engine.outbox;
     let flow = out
         .tracking

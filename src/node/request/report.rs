@@ -245,6 +245,9 @@ impl Engine {
             raft.configure(&self.config);
         }
         self.outbox.configure(&self.config);
+        if let Some(groups) = self.groups() {
+            groups.set_notification_classes(self.config.keyspace_events());
+        }
         Logging::set_global_level(self.config.log_level());
         self.publish_split_statistics();
     }

@@ -6,6 +6,7 @@ use crate::base::config::Durability;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, encode_client_command};
+use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{
     CACHE_SCRIPT_ID, Flags, Group, Route, Sha, Spec, by_id, decode_queued_command,
     is_replicaof_command, mutation, placement_error, placement_in_scope, transaction_args,
@@ -109,6 +110,12 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
+        if can_run_as_parts(spec, target)
+            && (target == Placement::CrossSlot || spec.blocks(args))
+            && self.has_cluster_scope(client)
+        {
+            return self.dispatch_remote_wait(client, request, durability);
+        }
         if let Some(error) = self.routing_error(client, target) {
             return self.refuse(client, error);
         }
@@ -171,7 +178,10 @@ impl Engine {
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();
-        if runs_alone(target) || !caller.cannot_be_forwarded(spec, args) {
+        if runs_alone(target)
+            || self.has_cluster_scope(client)
+            || !caller.cannot_be_forwarded(spec, args)
+        {
             if let (Placement::Slot(slot), true) = (
                 target,
                 spec.group == Group::Scripting || transaction_args(spec, args).is_some(),

@@ -6,8 +6,11 @@ use crate::client::Client;
 use crate::command::{Spec, is_keyspace_wide, mutation};
 use crate::net::resp::Error;
 use crate::node::core::engine::Engine;
+use crate::node::core::message::ScopeMessage;
+use crate::node::core::routing_state::StreamStatus;
 use crate::node::core::scatter_gather::CoreResponse;
 use crate::node::groups::NO_PEER_PORT_ERROR;
+use crate::node::groups::events::EventKind;
 use crate::node::raft_core::RaftCore;
 use crate::rt;
 
@@ -21,6 +24,24 @@ impl Engine {
     /// Whether this node must answer a connection for the slots of other groups too.
     pub(super) fn answers_for_other_groups(&self, client: &Client) -> bool {
         self.catalog.is_partitioned() && self.has_cluster_scope(client)
+    }
+
+    /// Whether a client must wait until this node gets the other groups' events of `kind`. Asks for them if need be.
+    pub(super) fn must_wait_for_events(&mut self, kind: EventKind) -> bool {
+        if !self.catalog.is_partitioned() || !self.catalog.is_cluster_scope() {
+            return false;
+        }
+        let status = &mut self.outbox.routing.event_streams[kind as usize];
+        let before = *status;
+        if before == StreamStatus::Closed {
+            *status = StreamStatus::Requested;
+        }
+        // Open streams are renewed too, or they could end before the next tick.
+        if before != StreamStatus::Requested {
+            self.outbox
+                .send(self.layout.raft_core, ScopeMessage::Listen(kind).into());
+        }
+        before != StreamStatus::Open
     }
 
     /// The slot in the header of a command that runs on several shards. Unless that exempts the command, the shards check

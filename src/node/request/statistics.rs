@@ -118,9 +118,18 @@ impl Engine {
             report.input_bytes_max = report.input_bytes_max.max(view.input_bytes as u64);
             report.output_bytes_max = report.output_bytes_max.max(view.output_bytes as u64);
         });
+        let local_waits = self
+            .shard
+            .as_ref()
+            .map(|shard| shard.blocking_key_and_timeout_counts());
+        for (keys, timed) in local_waits
+            .into_iter()
+            .chain(self.groups().map(|groups| groups.remote_wait_counts()))
+        {
+            report.blocking_keys += keys;
+            report.clients_with_timeout += timed;
+        }
         if let Some(shard) = &self.shard {
-            (report.blocking_keys, report.clients_with_timeout) =
-                shard.blocking_key_and_timeout_counts();
             report.group_blocking_keys = shard.group_blocking_key_count();
             for database in 0..DATABASES {
                 let keyspace = self.eventual.keyspace_of(database);

@@ -135,8 +135,10 @@ peer_calls! {
     GroupReserved = 89,
     /// As `RunForwardedCommands`, with an id by which the outcome can be queried.
     RunForwardedCommandsWithId = 90,
-/// Asks a group's leader for its part in a slot move.
-MoveSlots = 91,
+    /// Asks a group's leader for its part in a slot move.
+    MoveSlots = 91,
+    /// Waits for a group's next key events.
+    PollKeyEvents = 92,
 }
 
 impl PeerCall {
@@ -195,6 +197,7 @@ mod tests {
             (89, PeerCall::GroupReserved),
             (90, PeerCall::RunForwardedCommandsWithId),
             (91, PeerCall::MoveSlots),
+            (92, PeerCall::PollKeyEvents),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

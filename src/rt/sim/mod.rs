@@ -122,6 +122,8 @@ pub enum Bug {
     ExpireImportedKeys,
     /// A keyspace-wide command assumes that each group has covered all the slots that it was asked for.
     SkipCoverageCheck,
+    /// A node does not tell its clients that an event stream has started anew.
+    IgnoreEventGaps,
 }
 
 /// All state of one simulation.

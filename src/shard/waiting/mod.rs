@@ -31,7 +31,7 @@
 //! - Without waiters, the cost per command is one extra branch.
 //!
 //! This module holds the state. The logic is in `shard/blocking.rs` (while commands run) and `shard/wakeup.rs` (between
-//! commands). `node/request/blocking.rs` proposes the retries.
+//! commands). `node/request/blocking.rs` proposes the retries. For other groups' keys, see `node/groups/waits/`.
 
 mod holds;
 mod queues;
@@ -59,6 +59,8 @@ pub struct WaitState {
     /// The waiters whose home is this shard.
     pub waiters: Waiters,
     pub holds: Holds,
+    /// Clients of other nodes may be blocked on any key.
+    pub has_remote_waiters: bool,
     /// Messages from other shards that are not handled yet.
     pub inbox: Vec<WaitMessage>,
     /// Keys that could not be checked for waiters yet, because they were lent to another shard or a snapshot was being
@@ -128,17 +130,20 @@ impl WaitState {
     /// Whether this shard or a lender has waiters.
     #[inline]
     pub fn may_have_waiters(&self) -> bool {
-        !self.queues.is_empty() || self.lenders.iter().any(|lender| lender.1)
+        self.has_waiters() || self.lenders.iter().any(|lender| lender.1)
     }
 
     /// Whether an `XREADGROUP` may be blocked on a key of the command that runs next.
     pub fn may_have_group_readers(&self) -> bool {
-        self.queues.has_group_readers() || self.lenders.iter().any(|lender| lender.1)
+        self.queues.has_group_readers()
+            || self.has_remote_waiters
+            || self.lenders.iter().any(|lender| lender.1)
     }
 
-    /// Whether a client is blocked on a key of this shard.
+    /// Whether a client may be blocked on a key of this shard.
+    #[inline]
     pub fn has_waiters(&self) -> bool {
-        !self.queues.is_empty()
+        !self.queues.is_empty() || self.has_remote_waiters
     }
 
     /// Records the shards that lent keys to the next command, and whether each has waiters.

@@ -71,6 +71,8 @@ pub enum UnblockReason {
     Failed(Error),
     /// Another Raft group now serves the command's keys.
     Moved(Placement),
+    /// As `Moved`, under `keyspace-scope cluster`: the wait continues outside the shards.
+    HandedBack,
 }
 
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
@@ -89,7 +91,9 @@ impl UnblockReason {
             UnblockReason::TimedOut | UnblockReason::Unblocked(false, _) => Some(Reply::NullArray),
             UnblockReason::Unblocked(true, _) => Some(Reply::Error(CLIENT_UNBLOCK_ERROR)),
             UnblockReason::Failed(error) => Some(Reply::Error(error.clone())),
-            UnblockReason::Disconnected | UnblockReason::Moved(_) => None,
+            UnblockReason::Disconnected | UnblockReason::HandedBack | UnblockReason::Moved(_) => {
+                None
+            }
         }
     }
 }

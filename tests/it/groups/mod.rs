@@ -10,7 +10,7 @@
 //! - `move_clients`: blocked clients, `WATCH`, tracking, unconfirmed pops and backups across a move.
 //! - `scaling`: from one group to three and back, with `quorate rebalance` and `RAFT RETIRE`.
 //! - `commands`: what clients of a partitioned cluster see.
-//! - `scope`: `keyspace-scope cluster`.
+//! - `scope`, `scope_blocking`, `scope_events`: `keyspace-scope cluster`.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
 //! - `outages`: commands for a group without a quorum.
@@ -30,6 +30,8 @@ mod outages;
 mod pops;
 mod scaling;
 mod scope;
+mod scope_blocking;
+mod scope_events;
 mod split_checks;
 mod splits;
 mod unowned;

@@ -11,7 +11,19 @@ use super::{
 use crate::clients::{python, repository_root};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, program};
 
-const CLUSTER_SCOPE: &[&str] = &["--keyspace-scope", "cluster"];
+pub const CLUSTER_SCOPE: &[&str] = &["--keyspace-scope", "cluster"];
+
+/// Asserts that the next replies or messages, formatted, start with these texts.
+#[track_caller]
+pub fn expect_next(connection: &mut Connection, expected: &[&str]) {
+    for start in expected {
+        let reply = connection.reply().map(|reply| format_reply(&reply));
+        assert!(
+            reply.as_ref().is_ok_and(|reply| reply.starts_with(start)),
+            "{reply:?}, expected {start}"
+        );
+    }
+}
 
 fn names(count: usize) -> Vec<String> {
     sorted((0..count).map(|number| format!("key:{number}")).collect())

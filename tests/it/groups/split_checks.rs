@@ -106,7 +106,9 @@ fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
         await_after_reset(name);
         let refusal = format_reply(&cluster.connect(0).run(&split));
         assert!(
-            refusal.contains(&format!("({name}): add FORCE")),
+            refusal.contains(&format!(
+                "({name}) unless keyspace-scope is cluster: add FORCE"
+            )),
             "{refusal}"
         );
         drop(waiting);

@@ -13,6 +13,9 @@ use super::ends::{self, End};
 /// How `BLPOP` and `BRPOP` block. Their timeout is the last argument.
 pub(super) const BLOCKING_POP_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0, FloatSyntax::NEWEST).ok(),
+    validate: |args, now_ms| {
+        parse_timeout_s(args.get(args.len() - 1), now_ms, FloatSyntax::NEWEST).map(drop)
+    },
     key_count: usize::MAX,
     max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::List(list)) => list.len(),
@@ -27,6 +30,10 @@ pub(super) const BLOCKING_POP_SPEC: BlockingSpec = BlockingSpec {
 /// How `BLMPOP` blocks. Its timeout is the first argument.
 pub(super) const BLOCKING_MPOP_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(1), 0, FloatSyntax::NEWEST).ok(),
+    validate: |args, now_ms| {
+        parse_timeout_s(args.get(1), now_ms, FloatSyntax::NEWEST)?;
+        ends::parse_lmpop(args.skip(1)).map(drop)
+    },
     ..BLOCKING_POP_SPEC
 };
 

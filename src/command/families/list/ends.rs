@@ -192,6 +192,22 @@ pub(super) fn move_element<'k>(
 }
 
 pub(super) fn lmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (keys, end, limit) = parse_lmpop(args)?;
+    for key in keys {
+        if let Some(elements) = pop_many(context, key, end, limit)? {
+            return Ok(Reply::Array(vec![
+                Reply::bulk_owned(key),
+                Reply::Array(elements),
+            ]));
+        }
+    }
+    Ok(Reply::NullArray)
+}
+
+/// Returns the keys, the end and the count.
+pub(super) fn parse_lmpop(
+    args: Args<'_>,
+) -> Result<(impl IntoIterator<Item = &[u8]>, End, usize), Error> {
     let (keys, arg_index) = parse_counted_keys(args, 1)?;
     let end = End::parse(args.try_get(arg_index).ok_or(Error::SYNTAX)?)?;
     let limit = match args.len() - arg_index {
@@ -203,13 +219,5 @@ pub(super) fn lmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         )?,
         _ => return Err(Error::SYNTAX),
     };
-    for key in keys {
-        if let Some(elements) = pop_many(context, key, end, limit)? {
-            return Ok(Reply::Array(vec![
-                Reply::bulk_owned(key),
-                Reply::Array(elements),
-            ]));
-        }
-    }
-    Ok(Reply::NullArray)
+    Ok((keys, end, limit))
 }

@@ -15,6 +15,12 @@ use super::request::{ReadRequest, UNBALANCED_STREAMS_ERRORS, streams_reply};
 /// How `XREAD` blocks. A non-empty stream may unblock all of its blocked clients, since reading removes nothing.
 pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| ReadRequest::parse(args, false, 0).ok()?.timeout_ms,
+    validate: |args, now_ms| {
+        let request = ReadRequest::parse(args, false, now_ms)?;
+        request
+            .keys_with_id_indexes(args)
+            .try_for_each(|(_, index)| resolve_start_id(None, args.get(index)).map(drop))
+    },
     key_count: usize::MAX,
     max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::Stream(stream)) if !stream.is_empty() => usize::MAX,

@@ -31,6 +31,16 @@ enum DeliveredEntries {
 
 pub(super) const BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| ReadRequest::parse(args, true, 0).ok()?.timeout_ms,
+    validate: |args, now_ms| {
+        let request = ReadRequest::parse(args, true, now_ms)?;
+        request
+            .keys_with_id_indexes(args)
+            .try_for_each(|(_, index)| match args.get(index) {
+                b">" => Ok(()),
+                id @ (b"$" | b"+") => Err(unsupported_id_error(id)),
+                id => ids::parse(id, 0).map(drop),
+            })
+    },
     key_count: usize::MAX,
     max_waiters_to_unblock: |value, queue| match value {
         Some(ValueRef::Stream(stream)) => match stream.group(queue.get(1..).unwrap_or_default()) {

@@ -13,6 +13,9 @@ use super::pop::{self, PopEnd};
 /// How `BZPOPMIN` and `BZPOPMAX` block. Their timeout is the last argument.
 pub(super) const BZPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(args.len() - 1), 0, FloatSyntax::NEWEST).ok(),
+    validate: |args, now_ms| {
+        parse_timeout_s(args.get(args.len() - 1), now_ms, FloatSyntax::NEWEST).map(drop)
+    },
     key_count: usize::MAX,
     max_waiters_to_unblock: |value, _| match value {
         Some(ValueRef::SortedSet(set)) => set.len(),
@@ -27,6 +30,10 @@ pub(super) const BZPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
 /// How `BZMPOP` blocks. Its timeout is the first argument.
 pub(super) const BZMPOP_BLOCKING_SPEC: BlockingSpec = BlockingSpec {
     timeout_ms: |args| parse_timeout_s(args.get(1), 0, FloatSyntax::NEWEST).ok(),
+    validate: |args, now_ms| {
+        parse_timeout_s(args.get(1), now_ms, FloatSyntax::NEWEST)?;
+        pop::parse_zmpop(args.skip(1)).map(drop)
+    },
     ..BZPOP_BLOCKING_SPEC
 };
 

@@ -36,6 +36,25 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: PopEnd) -> Outcome
 }
 
 pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (keys, end, limit) = parse_zmpop(args)?;
+    for key in keys {
+        if let Some(popped) = pop_members(context, key, end, limit)? {
+            let pairs = popped.iter().map(|(member, score)| {
+                Reply::Array(vec![member_reply(member), Reply::Double(*score)])
+            });
+            return Ok(Reply::Array(vec![
+                Reply::bulk_owned(key),
+                Reply::Array(pairs.collect()),
+            ]));
+        }
+    }
+    Ok(Reply::NullArray)
+}
+
+/// Returns the keys, the end and the count.
+pub(super) fn parse_zmpop(
+    args: Args<'_>,
+) -> Result<(impl IntoIterator<Item = &[u8]>, PopEnd, usize), Error> {
     let (keys, arg_index) = parse_counted_keys(args, 1)?;
     let end = if args.is(arg_index, "min") {
         PopEnd::Min
@@ -53,18 +72,7 @@ pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         )?,
         _ => return Err(Error::SYNTAX),
     };
-    for key in keys {
-        if let Some(popped) = pop_members(context, key, end, limit)? {
-            let pairs = popped.iter().map(|(member, score)| {
-                Reply::Array(vec![member_reply(member), Reply::Double(*score)])
-            });
-            return Ok(Reply::Array(vec![
-                Reply::bulk_owned(key),
-                Reply::Array(pairs.collect()),
-            ]));
-        }
-    }
-    Ok(Reply::NullArray)
+    Ok((keys, end, limit))
 }
 
 /// The reply for a popped member.

@@ -141,9 +141,7 @@ impl PopTracker {
         let command = request.command.as_ref()?;
         let mut spans = Vec::new();
         let args = command.args(&mut spans);
-        // The ids `$` and `+` of `XREAD` mean the end of the stream at the time of the request, which is unknown.
-        let is_relative = command.spec.blocking?.retry_args.is_some()
-            && args.iter_from(1).any(|arg| matches!(arg, b"$" | b"+"));
+        let is_relative = command.spec.blocking?.has_relative_ids(args);
         let wait = ResumedWait {
             started_ms: request.started_ms,
             durability: command.durability,

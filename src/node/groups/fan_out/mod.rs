@@ -7,63 +7,27 @@
 
 mod commands;
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::channel::oneshot;
 use futures::future::join_all;
 
 use crate::base::clock;
 use crate::base::config::Durability;
-use crate::base::error::Unavailable;
 use crate::base::limits::{FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN};
-use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::mutation;
 use crate::net::resp::{Error, Protocol, Token, parse_int};
 use crate::node::cluster::group_map::GroupMap;
 use crate::rt;
-use crate::shard::{Caller, FAN_OUT_CLIENT_BIT, ForwardedCommand};
+use crate::shard::ForwardedCommand;
 
 use super::{ForwardedCommandReply, Groups};
 
 const OVERTAKEN_ERROR: &str =
     "TRYAGAIN the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
-
-/// The parts that await their replies, by client id. Each has its own id, so the forwarder holds none back for another.
-#[derive(Default)]
-pub(super) struct PendingParts {
-    senders: RefCell<BTreeMap<u64, oneshot::Sender<ForwardedCommandReply>>>,
-    count: Cell<u64>,
-}
-
-impl PendingParts {
-    fn register(&self) -> (u64, oneshot::Receiver<ForwardedCommandReply>) {
-        let client = FAN_OUT_CLIENT_BIT | self.count.replace(self.count.get() + 1);
-        let (sender, reply) = oneshot::channel();
-        self.senders.borrow_mut().insert(client, sender);
-        (client, reply)
-    }
-
-    /// Removes the replies to parts from `replies`, and passes them to their fan-outs.
-    pub fn take_own_replies(&self, replies: &mut Vec<ForwardedCommandReply>) {
-        let mut senders = self.senders.borrow_mut();
-        if senders.is_empty() {
-            return;
-        }
-        for reply in std::mem::take(replies) {
-            match senders.remove(&reply.caller.client) {
-                // Ignore the error: the fan-out may have timed out.
-                Some(sender) => drop(sender.send(reply)),
-                None => replies.push(reply),
-            }
-        }
-    }
-}
 
 /// One group's reply to a part.
 struct Part {
@@ -154,11 +118,8 @@ impl FanOut {
                     .iter()
                     .map(|slots| self.send_part(slots, id, arguments)),
             );
-            self.groups.rpc().sequencer.parker().notify();
-            let replies = self.groups.unless_stopped(sent).await;
             let mut failure = None;
-            for reply in replies.ok_or(Unavailable::Stopping)? {
-                let reply = reply.map_err(|_| Unavailable::Stopping)?;
+            for reply in sent.await {
                 self.has_timed_out |= reply.has_timed_out;
                 match Part::parse(&reply.reply) {
                     Ok(part) if !part.covered.is_empty() => {
@@ -197,7 +158,7 @@ impl FanOut {
         slots: &SlotSet,
         id: u16,
         arguments: &[&[u8]],
-    ) -> oneshot::Receiver<ForwardedCommandReply> {
+    ) -> impl Future<Output = ForwardedCommandReply> + use<> {
         let (text, mut command) = (slots.to_string(), Vec::new());
         let arguments = [&[text.as_bytes()], arguments].concat();
         mutation::write_slices(
@@ -207,29 +168,12 @@ impl FanOut {
             self.db,
             &arguments,
         );
-        let (client, reply) = self.groups.pending_parts.register();
-        let is_read = id != FLUSH_ID;
-        let part = ForwardedCommand {
-            caller: Caller {
-                client,
-                seq: 0,
-                core: 0,
-                is_read,
-                is_ordered: true,
-                protocol: Protocol::Resp2,
-            },
-            placement: Placement::Slot(slots.first().expect("a part has slots")),
-            command,
-            durability: if is_read {
-                Durability::Low
-            } else {
-                self.durability
-            },
-            returned_by_group: None,
-        };
+        let (slot, durability) = (
+            slots.first().expect("a part has slots"),
+            (id == FLUSH_ID).then_some(self.durability),
+        );
         self.groups
-            .queue_for_forwarding(vec![part], self.is_overdue);
-        reply
+            .forward_part(slot, command, durability, Protocol::Resp2, self.is_overdue)
     }
 }
 
@@ -255,7 +199,7 @@ fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<
 }
 
 impl Groups {
-    /// Runs a command whose placement is [`Placement::AllSlots`]. Its connection has no other request in flight, unless a
+    /// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight, unless a
     /// shard has declined the command.
     pub(super) fn start_fan_out(self: &Rc<Self>, command: ForwardedCommand, is_overdue: bool) {
         if command.returned_by_group.is_some() {
@@ -271,13 +215,8 @@ impl Groups {
             let caller = command.caller;
             let reply = match fan_out.run(&command.command, caller.protocol).await {
                 Ok(reply) => ForwardedCommandReply {
-                    caller,
-                    reply: reply.into(),
-                    is_local_error: false,
-                    has_timed_out: false,
-                    write_position: None,
                     fan_out_write_positions: fan_out.write_positions,
-                    returned_command: None,
+                    ..ForwardedCommandReply::new(caller, reply.into())
                 },
                 Err(error) => ForwardedCommandReply {
                     has_timed_out: fan_out.has_timed_out,

@@ -15,13 +15,13 @@ use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::Protocol;
 use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forwarded::{ForwardResponder, ForwardedBatch};
-use crate::node::order::proxied::REMOTE_ORIGIN_CORE;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::queue::{BatchQueue, SendTarget};
 use crate::node::order::remote::{Outcome, REQUEST_FLAG_FSYNC, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::rt::{Doorbell, Parker};
+use crate::shard::REMOTE_ORIGIN_CORE;
 use crate::shard::{BatchOrigin, Caller, INTERNAL_CLIENT};
 use crate::storage::log::Position;
 

@@ -160,6 +160,11 @@ fn key_requests_are_forwarded_to_the_owning_group_and_metrics_cover_all_groups()
             2
         );
     }
+    let popped = old.post_command(
+        "",
+        r#"[["RPUSH","{foo}list","job"],["BLPOP","{bar}list","{foo}list",0]]"#,
+    );
+    assert_eq!(popped.json()[1]["result"], json!(["{foo}list", "job"]));
     let feed = old.request("GET /v1/changes");
     assert!(
         feed.status == 400 && feed.text().contains("scope=group"),
