@@ -48,6 +48,7 @@ impl Listener<'_> {
     async fn write(&self, line: String) -> Option<Reply> {
         while !self.worker.stop.get() {
             if let Some(session) = connect_to_any_node(self.worker) {
+                tracing::debug!("{line} through node {}", session.machine.number);
                 match self
                     .worker
                     .request(&session, std::slice::from_ref(&line))
@@ -67,6 +68,10 @@ impl Listener<'_> {
         let (cluster, mut polls) = (&self.worker.cluster, 0);
         while self.session.is_open() {
             if let Some(found) = arrival() {
+                tracing::debug!(
+                    "node {} has an event for {key}",
+                    self.session.machine.number
+                );
                 cluster.listener_check_count.update(|count| count + 1);
                 return Some(found);
             }

@@ -126,7 +126,7 @@ pub enum ScopeMessage {
     HandedBack(RemoteWait),
     /// From the Raft core: whether the streams of this kind are open.
     Listening(EventKind, bool),
-    /// From the Raft core: notifications of another group may be missing.
+    /// Notifications of another group may be missing, or would be repeated.
     NotificationGap,
 }
 

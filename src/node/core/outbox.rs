@@ -214,6 +214,16 @@ impl Outboxes {
         }
     }
 
+    /// Disconnects the subscribers of notifications on all cores, between this core's earlier and later messages.
+    #[cold]
+    pub fn announce_notification_gap(&mut self) {
+        self.pubsub.send_to_cores(&mut self.mailbox);
+        self.pubsub.disconnect_notification_subscribers();
+        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
+            self.mailbox.send(core, ScopeMessage::NotificationGap);
+        }
+    }
+
     /// Reports a command called by a script to the `MONITOR` clients.
     #[inline]
     pub fn monitor_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
@@ -451,6 +461,10 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     }
 
     fn on_slots_changed(&mut self, origin: ChangeOrigin, before: &Catalog, after: &Catalog) {
+        // A learner that forks late has had its new group's first events from a stream, and now applies them itself.
+        if after.is_cluster_scope() && after.group_id() != before.group_id() {
+            self.outbox.announce_notification_gap();
+        }
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
             change_buffer.record_new_owners(origin, before, after);
         }

@@ -93,11 +93,7 @@ impl Engine {
             // The streams outlast a change of the setting by some seconds.
             _ if !self.catalog.is_cluster_scope() => {}
             GroupOutput::Events(kind, events) => self.on_remote_events(kind, &events),
-            GroupOutput::Gap(EventKind::Notification) => {
-                out.pubsub.send_to_cores(&mut out.mailbox);
-                (0..self.layout.cores)
-                    .for_each(|core| out.send(core, ScopeMessage::NotificationGap.into()));
-            }
+            GroupOutput::Gap(EventKind::Notification) => out.announce_notification_gap(),
             GroupOutput::Gap(_) => out.tracking.flush_all_cores(&mut out.mailbox),
         }
     }
@@ -112,7 +108,7 @@ impl Engine {
         {
             // A Redis replica would go on with the keys of this group alone. Its next `PSYNC` is refused.
             raft.state_machine.replicas.force_full_resync();
-            self.on_group_output(GroupOutput::Gap(EventKind::Notification));
+            self.outbox.announce_notification_gap();
         }
     }
 
