@@ -93,7 +93,8 @@ impl ComparedServer {
 
     /// Starts a test case: deletes all data, and connects `count` new clients, each with RESP2 or RESP3 at random.
     pub fn start_case(&mut self, count: usize, rng: &mut SeededRng) {
-        self.clients.clear();
+        let previous = std::mem::take(&mut self.clients);
+        self.disconnect(previous);
         crate::kit::eventually("the previous case's blocked clients to disconnect", || {
             self.blocked_count() == 0
         });
@@ -102,6 +103,21 @@ impl ComparedServer {
         let mut protocol = || if rng.one_in(2) { "2" } else { "3" };
         let clients = (0..count).map(|_| Client::connect(self.port, protocol()));
         self.clients = clients.collect();
+    }
+
+    /// Closes `clients`, and waits until the server has noticed. Until then they count as subscribers.
+    fn disconnect(&mut self, clients: Vec<Client>) {
+        let closed = Vec::from_iter(
+            clients
+                .into_iter()
+                .map(|client| format!("id={} ", client.id)),
+        );
+        crate::kit::eventually("the closed clients to disappear", || {
+            let list = self.call(&["CLIENT", "LIST"]).text();
+            !list
+                .lines()
+                .any(|line| closed.iter().any(|id| line.starts_with(id)))
+        });
     }
 
     /// The indexes of the clients that are waiting for a reply.
@@ -149,8 +165,9 @@ impl ComparedServer {
                 client.pending_replies += lines.len();
             }
             Step::Reconnect { client } => {
-                let old_client = &mut self.clients[*client];
-                *old_client = Client::connect(self.port, old_client.protocol);
+                let new = Client::connect(self.port, self.clients[*client].protocol);
+                let old = std::mem::replace(&mut self.clients[*client], new);
+                self.disconnect(vec![old]);
             }
         }
         match self.barrier {
