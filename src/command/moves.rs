@@ -2,10 +2,11 @@
 //!
 //! Numbers are decimal. Slots, tables of owners and records are in their text forms.
 
+use std::ops::Range;
 use std::str::FromStr;
 
 use crate::base::limits::{MOVE_SHORT_STEPS, MOVE_STEP_KEYS};
-use crate::base::slot::slot_of;
+use crate::base::slot::{SlotRange, slot_of, slots_of};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, CatalogChange, Import, MovePhase, version};
 use crate::data::keyspace::ExportStep;
@@ -167,7 +168,12 @@ fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         .ok_or(ATTEMPT_ENDED)?;
     let step = match args.get(2) {
         b"start" => {
-            context.keyspace.start_export(attempt, &outgoing.slots);
+            // A key that this shard borrows and returns must not be exported as removed.
+            let own = slots_of(context.shard, context.shard_count)
+                .map(|Range { start, end }| SlotRange { start, end });
+            context
+                .keyspace
+                .start_export(attempt, &outgoing.slots.intersection(&own.collect()));
             (ExportStep::Scan, MOVE_STEP_KEYS)
         }
         b"scan" => (ExportStep::Scan, MOVE_STEP_KEYS),
