@@ -269,7 +269,12 @@ fn clients_stay_blocked_through_a_split_a_move_and_an_outage() {
     cluster.kill(1);
     writer.run("RPUSH c 1 2");
     expect_next(&mut spanning, &["[c 1]"]);
+    writer.run("XGROUP CREATE {c}s g 0 MKSTREAM");
     let during_outage = [
+        (
+            "XREADGROUP GROUP g c BLOCK 10 STREAMS {c}s d 0 0",
+            "-CLUSTERDOWN",
+        ),
         ("BLPOP d c 0", "[c 2]"),
         ("BLPOP d 0.01", "nil"),
         ("XREAD BLOCK 10 STREAMS d 0", "-CLUSTERDOWN"),

@@ -21,7 +21,7 @@ use crate::command::wait_parts::{
     Readiness, WaitPart, check_divisible, divide, join_stream_replies,
 };
 use crate::command::{Group, Spec, decode_queued_command, placement, pops};
-use crate::net::resp::{encode, is_null_reply};
+use crate::net::resp::{Args, encode, is_null_reply};
 use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, GroupOutput, Groups};
 use crate::rt::{self, net};
@@ -48,6 +48,8 @@ struct Task {
     may_block: bool,
     /// An id means the end of its stream at the time of the request, so it cannot be resolved after an outage.
     has_relative_ids: bool,
+    /// An `XREADGROUP` reads pending entries, so it replies at once, with all its streams.
+    reads_history: bool,
     /// Entries become claimable by time alone, so the parts are probed periodically.
     claims_idle_entries: bool,
     probes: FuturesUnordered<LocalBoxFuture<'static, (usize, ForwardedCommandReply)>>,
@@ -105,6 +107,7 @@ impl Groups {
             is_no_touch: header.is_no_touch(),
             may_block: spec.blocks(args),
             has_relative_ids: blocking.has_relative_ids(args),
+            reads_history: group_reader.is_some() && has_history_id(spec, args),
             claims_idle_entries: group_reader
                 .is_some_and(|reader| (reader.min_idle_ms)(args).is_some()),
             probes: FuturesUnordered::new(),
@@ -121,6 +124,13 @@ impl Groups {
         }
         rt::spawn(task.run());
     }
+}
+
+fn has_history_id(spec: &Spec, args: Args<'_>) -> bool {
+    let mut stream_count = 0;
+    spec.for_each_key(args, |_| stream_count += 1);
+    args.iter_from(args.len() - stream_count)
+        .any(|id| id != b">")
 }
 
 /// Whether a part has not run, for a reason that passes.
@@ -240,7 +250,7 @@ impl Task {
 
     /// Whether the command fails if it cannot check a part, instead of going on without it.
     fn needs_all_parts(&self) -> bool {
-        !self.may_block || self.has_relative_ids
+        !self.may_block || self.has_relative_ids || self.reads_history
     }
 
     /// Probes keep an idle worker out of the log, resolve `$`, and find a missing consumer group before another stream
