@@ -105,6 +105,9 @@ pub enum Placement {
     FirstGroup,
     /// The command covers the whole keyspace under `keyspace-scope cluster`, so every group runs a part of it.
     AllSlots,
+    /// The keys lie in several slots, but no value passes between them. Under `keyspace-scope cluster`, the groups of
+    /// those slots run the command together.
+    SeveralSlots,
     /// No group can run the command, because its keys lie in several slots.
     CrossSlot,
     /// No group can run the command, because a partitioned cluster does not support it. Holds the error reply.
@@ -112,7 +115,36 @@ pub enum Placement {
 }
 
 impl Placement {
-    /// The combined placement of two commands in one transaction.
+    /// The combined placement of two commands in one transaction, which may run in different groups.
+    #[inline]
+    pub fn combine_independent(self, other: Placement) -> Placement {
+        use Placement::{SeveralSlots, Slot};
+        match (self, other) {
+            (Slot(_) | SeveralSlots, Slot(_) | SeveralSlots) if self != other => SeveralSlots,
+            _ => self.combine(other),
+        }
+    }
+
+    /// The placement under `keyspace-scope`, given that under `cluster`.
+    #[inline]
+    pub fn in_scope(self, is_cluster_scope: bool) -> Placement {
+        match self {
+            Placement::SeveralSlots if !is_cluster_scope => Placement::CrossSlot,
+            other => other,
+        }
+    }
+
+    /// Whether the command affects every group, so that no other request of its connection may be in flight with it.
+    pub fn runs_alone(self) -> bool {
+        matches!(self, Placement::FirstGroup | Placement::AllSlots)
+    }
+
+    /// Whether a task on the client's node runs the command, instead of one group.
+    pub fn needs_coordinator(self) -> bool {
+        matches!(self, Placement::AllSlots | Placement::SeveralSlots)
+    }
+
+    /// The combined placement of two things that must run in one group.
     #[inline]
     pub fn combine(self, other: Placement) -> Placement {
         match (self, other) {
@@ -146,7 +178,10 @@ impl Placement {
             Placement::Anywhere => true,
             Placement::Slot(slot) => serves(slot),
             Placement::FirstGroup => group == 0,
-            Placement::AllSlots | Placement::CrossSlot | Placement::Unsupported(_) => false,
+            Placement::AllSlots
+            | Placement::SeveralSlots
+            | Placement::CrossSlot
+            | Placement::Unsupported(_) => false,
         }
     }
 }

@@ -24,6 +24,16 @@ impl SlotSet {
         SlotSet(Arc::new([0; _]))
     }
 
+    pub fn from_slots(slots: impl IntoIterator<Item = u16>) -> SlotSet {
+        slots
+            .into_iter()
+            .map(|start| SlotRange {
+                start,
+                end: start.saturating_add(1),
+            })
+            .collect()
+    }
+
     #[inline]
     pub fn contains(&self, slot: u16) -> bool {
         let slot = usize::from(slot);

@@ -151,6 +151,8 @@ fn read_row(reader: &mut ByteReader<'_>) -> Result<Row, DeserializeError> {
         6 => Table::Users,
         7 => Table::Partition,
         8 => Table::Moves,
+        9 => Table::Locks,
+        10 => Table::Decisions,
         46 => Table::Source,
         _ => return Err(DeserializeError("unknown table")),
     };

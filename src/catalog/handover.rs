@@ -223,7 +223,8 @@ impl Catalog {
                     number_row(PLANNED_GROUPS_ROW, 0),
                 ]
                 .into_iter()
-                .chain(self.rows_to_forget_ended_moves()),
+                .chain(self.rows_to_forget_ended_moves())
+                .chain(self.rows_to_forget_transactions()),
             )
         })
     }

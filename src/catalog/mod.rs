@@ -54,6 +54,7 @@ mod scripts;
 mod settings;
 mod shared;
 mod source;
+mod transactions;
 mod users;
 pub mod version;
 
@@ -66,6 +67,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use rpds::RedBlackTreeMapSync;
 
 use crate::base::config::{Durability, Eviction};
+use crate::base::slot_set::SlotSet;
 use crate::data::acl::Users;
 use crate::data::value::{Digest, EncodingLimits};
 
@@ -78,6 +80,7 @@ pub use owned_slots::ServedSlots;
 pub use scripts::Script;
 pub use settings::{MoveLimits, ScriptLimits, UndeclaredKeys, version_of_setting};
 pub use source::{Source, SourcePhase, SourcePosition};
+pub use transactions::{Attempt, AttemptId, Decision, Lock};
 
 use code_index::CodeIndex;
 use move_records::Moves;
@@ -105,6 +108,10 @@ pub enum Table {
     Partition = 7,
     /// Slot moves between Raft groups, see `move_records.rs`. From cluster version 3 on.
     Moves = 8,
+    /// The locks of transactions over several groups, see `transactions.rs`. From cluster version 3 on.
+    Locks = 9,
+    /// The outcomes of such transactions. From cluster version 3 on.
+    Decisions = 10,
     /// The `REPLICAOF` source, see `source.rs`.
     Source = 46,
 }
@@ -133,6 +140,11 @@ pub struct Catalog {
     source: Option<Source>,
     partition: OwnedSlots,
     moves: Arc<Moves>,
+    locked_slots: Option<SlotSet>,
+    /// The size of the parts that the locks store.
+    locked_bytes: usize,
+    /// See [`Catalog::differs_only_in_transactions`].
+    identity: Arc<()>,
     /// See [`Catalog::generation`].
     generation: u32,
     /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
@@ -156,6 +168,9 @@ impl Default for Catalog {
             source: None,
             partition: OwnedSlots::default(),
             moves: Arc::default(),
+            locked_slots: None,
+            locked_bytes: 0,
+            identity: Arc::default(),
             generation: 0,
             users: OnceLock::new(),
             previous_users: None,
@@ -208,12 +223,22 @@ impl Catalog {
         if change.only_if_uninitialized && self.is_initialized() {
             return Ok(());
         }
+        if !change.rows.is_empty()
+            && change
+                .rows
+                .iter()
+                .all(|row| row.table.is_for_transactions())
+        {
+            return self.apply_transaction_rows(change.rows);
+        }
         self.bump_revision(&mut change);
         let changes_moves = change.rows.iter().any(|row| row.table == Table::Moves);
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);
         let mut next = Catalog {
             rows: self.rows.clone(),
             code: self.code.clone(),
+            locked_slots: self.locked_slots.clone(),
+            locked_bytes: self.locked_bytes,
             previous_users: self.users.get().or(self.previous_users.as_ref()).cloned(),
             ..Catalog::default()
         };
@@ -233,7 +258,23 @@ impl Catalog {
         Ok(())
     }
 
+    /// These rows change with clients' requests, so nothing else is parsed again.
+    fn apply_transaction_rows(&mut self, rows: Vec<Row>) -> Result<(), String> {
+        (self.encoded, self.digest) = Default::default();
+        let mut next = self.clone();
+        rows.into_iter().try_for_each(|row| next.apply_row(row))?;
+        *self = next;
+        Ok(())
+    }
+
+    /// Whether only locks and decisions have changed between the two catalogs. O(1), and may give false negatives.
+    pub fn differs_only_in_transactions(&self, other: &Catalog) -> bool {
+        Arc::ptr_eq(&self.identity, &other.identity)
+    }
+
     fn apply_row(&mut self, row: Row) -> Result<(), String> {
+        self.index_transaction_row(&row)
+            .ok_or_else(|| unknown_row_error(&row.name))?;
         let (rows, name) = (self.rows.entry(row.table).or_default(), Arc::from(row.name));
         if let Some(old) = rows.get(&name) {
             self.code.remove(row.table, &name, old);
@@ -393,7 +434,10 @@ impl Catalog {
     /// Validates the rows and rebuilds the parsed fields from them.
     fn parse_rows(&mut self) -> Result<(), String> {
         let (mut version, mut settings) = (self.version, self.settings);
-        let is_small = |table| !matches!(table, Table::Scripts | Table::Libraries | Table::Users);
+        let is_small = |table: Table| {
+            !matches!(table, Table::Scripts | Table::Libraries | Table::Users)
+                && !table.is_for_transactions()
+        };
         for (table, name, value) in self.rows_of_tables(is_small) {
             let text = || std::str::from_utf8(value).unwrap_or_default();
             let known = match table {
@@ -407,8 +451,8 @@ impl Catalog {
                 Table::Memory => memory::is_known_row(name, value),
                 // `apply_row` has validated the code. ACL rules unknown to this build grant no permissions.
                 Table::Scripts | Table::Libraries | Table::Users => true,
-                // `read_moves` has validated these rows.
-                Table::Moves => true,
+                // `read_moves` and `apply_row` have validated these rows.
+                Table::Moves | Table::Locks | Table::Decisions => true,
                 Table::Partition => owned_slots::is_known_row(name),
                 Table::Source => source::is_known_row(name),
             };

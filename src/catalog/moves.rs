@@ -113,7 +113,9 @@ impl Catalog {
     }
 
     pub fn change_to_pause_move(&self, attempt: u64, version: u64) -> Option<CatalogChange> {
-        let mut outgoing = self.move_in_phase(attempt, MovePhase::Copying)?;
+        let mut outgoing = self
+            .move_in_phase(attempt, MovePhase::Copying)
+            .filter(|one| !self.is_any_locked(&one.slots))?;
         (outgoing.phase, outgoing.paused_version) = (MovePhase::Paused, version);
         Some(change_from_rows([
             put_row(OUTGOING_ROW, outgoing),
@@ -354,9 +356,10 @@ impl Catalog {
         Some(change_from_rows(rows))
     }
 
-    /// Whether this group has no slots, and takes part in no move or split.
+    /// Whether this group has no slots, and takes part in no move, split or transaction.
     pub fn is_drained(&self) -> bool {
         self.kept_slots().is_empty()
+            && !self.has_unconfirmed_commits()
             && self.undecided_split().is_none()
             && self.awaited_split().is_none()
     }
@@ -369,6 +372,7 @@ impl Catalog {
     /// Ends the partitioning of a cluster in which only group 0 is left.
     pub fn change_to_unify(&self) -> Option<CatalogChange> {
         let is_idle = self.outgoing_move().is_none()
+            && self.locked_slots().is_none()
             && !self.has_unowned_keys()
             && self.planned_group_count() == 1;
         // A partitioned cluster has ignored these rows, and they must not take effect now.

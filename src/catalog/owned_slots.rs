@@ -208,12 +208,14 @@ impl Catalog {
             true => self.partition_row_value(RELEASED_END_SLOT_ROW) as u16,
             false => start,
         };
-        change_from_numbers([
+        let mut change = change_from_numbers([
             (START_ROW, start),
             (END_ROW, end),
             (RELEASED_END_SLOT_ROW, 0),
             (PLANNED_GROUPS_ROW, 0),
-        ])
+        ]);
+        change.rows.extend(self.rows_to_forget_transactions());
+        change
     }
 
     /// The numeric value of a row in [`Table::Partition`]; 0 if it is absent.

@@ -26,7 +26,12 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
             .and_then(Script::decode)
             .is_some_and(|script| script.is_from_script_load),
         Table::Partition => name == SCRIPT_FLUSH_REVISION_ROW,
-        Table::Cluster | Table::Memory | Table::Moves | Table::Source => false,
+        Table::Cluster
+        | Table::Memory
+        | Table::Moves
+        | Table::Locks
+        | Table::Decisions
+        | Table::Source => false,
     }
 }
 

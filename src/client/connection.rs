@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -153,6 +154,8 @@ pub struct Client {
     reply_slots: VecDeque<ReplySlot>,
     /// The sequence number of the first reply slot.
     oldest_seq: u32,
+    /// The last run of reply slots that hold invalidations instead of replies.
+    push_seqs: Range<u32>,
     /// Writes in flight, and reads ordered after them.
     ordered_in_flight: u32,
     /// Whether an ordered request was put in a batch since `ordered_in_flight` was last 0.
@@ -304,6 +307,7 @@ impl Client {
             let out = std::mem::take(&mut self.out);
             self.push(message);
             let bytes = std::mem::replace(&mut self.out, out);
+            self.push_seqs = self.seq_after_last_request()..self.next_reply_seq().wrapping_add(1);
             self.held_bytes += bytes.len();
             self.reply_slots.push_back(ReplySlot::Ready(bytes.into()));
         }
@@ -636,6 +640,14 @@ impl Client {
         self.has_batched_request && self.has_ordered_request_in_flight()
     }
 
+    /// The number of the last local batch with a request of this client, unless all those requests have their replies.
+    #[inline]
+    pub fn unanswered_batch(&self) -> Option<u64> {
+        let (batch, seq) = self.forwarding.last_batched;
+        (batch > 0 && self.has_ordered_request_in_flight() && !self.has_output_reply(seq))
+            .then_some(batch)
+    }
+
     /// Whether a remote request, such as a read on another core, is in flight.
     #[inline]
     pub fn has_remote_request_in_flight(&self) -> bool {
@@ -695,6 +707,14 @@ impl Client {
     /// The sequence number that the next reply gets.
     pub fn next_reply_seq(&self) -> u32 {
         self.oldest_seq.wrapping_add(self.reply_slots.len() as u32)
+    }
+
+    /// The sequence number after that of the last request's reply.
+    pub fn seq_after_last_request(&self) -> u32 {
+        match self.next_reply_seq() {
+            next if next == self.push_seqs.end => self.push_seqs.start,
+            next => next,
+        }
     }
 
     /// Whether slot `seq` is reserved for a reply that has not arrived.

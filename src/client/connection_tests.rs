@@ -100,3 +100,15 @@ fn a_reply_held_for_all_voters_is_sent_only_once_it_has_arrived_and_is_released(
         client.release_held_reply(held, Some(&error));
     }
 }
+
+#[test]
+fn a_queued_invalidation_does_not_count_as_a_later_request() {
+    let mut client = Client::default();
+    for _ in 0..2 {
+        let seq = client.reserve_ordered_reply();
+        for _ in 0..3 {
+            assert_eq!(client.seq_after_last_request(), seq + 1);
+            client.push_after_replies(b"*0\r\n", false);
+        }
+    }
+}

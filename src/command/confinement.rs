@@ -59,7 +59,7 @@ impl ConfinementCache {
     #[inline]
     pub fn is_confined(&mut self, catalog: &Arc<Catalog>, name: &ScriptIdentity) -> bool {
         if let Some((cached_catalog, last, is_confined)) = &self.last_result
-            && Arc::ptr_eq(cached_catalog, catalog)
+            && cached_catalog.differs_only_in_transactions(catalog)
             && last == name
         {
             return *is_confined;

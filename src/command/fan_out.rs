@@ -66,7 +66,7 @@ pub(super) fn placement_of_part(args: Args<'_>) -> Placement {
     first.map_or(Placement::Anywhere, Placement::Slot)
 }
 
-fn requested_slots(args: Args<'_>) -> Result<SlotSet, Error> {
+pub(super) fn requested_slots(args: Args<'_>) -> Result<SlotSet, Error> {
     let text = args.try_get(1).and_then(|text| str::from_utf8(text).ok());
     text.and_then(|text| text.parse().ok()).ok_or(Error::SYNTAX)
 }

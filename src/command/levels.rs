@@ -47,6 +47,8 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
         CATALOG_CHANGE_ID | SET_USER_ID | DELETE_USERS_ID | REPLACE_USERS_ID => Durability::High,
         // These commands are internal, and `min-durability` applies only to client writes.
         RELEASE_SLOTS_ID..=RECORD_RECOVERY_ID | CACHE_SCRIPT_ID | ERROR_REPLY_ID => Durability::Low,
+        // The coordinator asks for its client's level. Locks must also end while a voter is down.
+        _ if super::cross_group::is_step(id) => Durability::High,
         _ => minimum,
     }
 }

@@ -29,6 +29,7 @@ pub mod acl_replies;
 mod blocking;
 mod confinement;
 mod context;
+pub mod cross_group;
 pub mod custom;
 mod docs;
 mod eval;

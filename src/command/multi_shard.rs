@@ -24,13 +24,21 @@ impl MultiShardKind {
     /// Returns how to divide a request among the shards, or `None` if it needs all its keys at once or is malformed. A
     /// transaction can be divided only if [`Self::affects_only_keys`] also holds for every queued command.
     pub fn for_request(spec: &Spec, args: Args<'_>) -> Option<MultiShardKind> {
-        match spec.name {
-            "mget" => Some(MultiShardKind::ValuePerKey),
-            "del" | "unlink" | "exists" | "touch" => Some(MultiShardKind::SumOfCounts),
-            "mset" if !args.len().is_multiple_of(2) => Some(MultiShardKind::KeyValuePairs),
-            _ if spec.id == EXEC_ID && args.try_get(1)?.is_empty() => {
+        match MultiShardKind::for_command(spec.name) {
+            Some(MultiShardKind::KeyValuePairs) if args.len().is_multiple_of(2) => None,
+            None if spec.id == EXEC_ID && args.try_get(1)?.is_empty() => {
                 Some(MultiShardKind::Transaction)
             }
+            kind => kind,
+        }
+    }
+
+    /// How the command `name` divides, if its keys are independent.
+    pub fn for_command(name: &str) -> Option<MultiShardKind> {
+        match name {
+            "mget" => Some(MultiShardKind::ValuePerKey),
+            "del" | "unlink" | "exists" | "touch" => Some(MultiShardKind::SumOfCounts),
+            "mset" => Some(MultiShardKind::KeyValuePairs),
             _ => None,
         }
     }

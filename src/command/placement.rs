@@ -5,13 +5,14 @@ use crate::catalog::CatalogChange;
 use crate::net::resp::{Args, Error};
 
 use super::families::scripting::CACHE_SCRIPT_ID;
-use super::fan_out;
 use super::group_split::is_partitioning_command;
+use super::multi_shard::MultiShardKind;
 use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
 use super::pops::puts_elements_back;
 use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_watched_key};
+use super::{cross_group, fan_out};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
@@ -41,11 +42,18 @@ pub fn placement_in_scope(spec: &Spec, args: Args<'_>, is_cluster_scope: bool) -
     }
 }
 
-/// Like [`placement_in_scope`], for a command inside a transaction.
+/// The placement of a command inside a transaction. [`Placement::in_scope`] has yet to be applied to it.
 #[inline]
 pub fn placement_in_transaction(spec: &Spec, args: Args<'_>, is_cluster_scope: bool) -> Placement {
     match placement_in_scope(spec, args, is_cluster_scope) {
         Placement::AllSlots => ALL_SLOTS_IN_TRANSACTION,
+        // Whether `MSETNX` writes may depend on the commands before it, which have not run when the groups decide.
+        Placement::CrossSlot | Placement::SeveralSlots => {
+            match MultiShardKind::for_command(spec.name) {
+                Some(_) => Placement::SeveralSlots,
+                None => Placement::CrossSlot,
+            }
+        }
         other => other,
     }
 }
@@ -75,7 +83,11 @@ fn placement_of_non_single_key_command(
         Route::WriteAll(_) if spec.name == "swapdb" => SWAPDB,
         Route::WriteAll(_) | Route::ReadAll(_) | Route::Session => Placement::Anywhere,
         _ if puts_elements_back(spec) || spec.id == super::moves::TAKE_ID => Placement::Anywhere,
-        _ if spec.id == EXEC_ID => placement_of_transaction(args, is_cluster_scope),
+        _ if cross_group::carries_part(spec.id) => Placement::SeveralSlots,
+        _ if cross_group::is_step(spec.id) => Placement::Anywhere,
+        _ if spec.id == EXEC_ID => {
+            placement_of_transaction(args, is_cluster_scope).in_scope(is_cluster_scope)
+        }
         _ if spec.id == ONCE_ID => {
             placement_of_transaction(args.skip(RECEIPT_ARGUMENT_COUNT), is_cluster_scope)
                 .combine(Placement::Slot(slot_of(args.get(1))))
@@ -91,6 +103,13 @@ fn placement_of_non_single_key_command(
             // calls are checked against its slot while it runs.
             match scope == KeyScope::All && spec.group != Group::Scripting {
                 true => Placement::CrossSlot,
+                false
+                    if is_cluster_scope
+                        && combined == Placement::CrossSlot
+                        && cross_group::is_divisible(spec) =>
+                {
+                    Placement::SeveralSlots
+                }
                 false => combined,
             }
         }
@@ -100,11 +119,15 @@ fn placement_of_non_single_key_command(
 fn placement_of_transaction(args: Args<'_>, is_cluster_scope: bool) -> Placement {
     let (mut combined, mut spans) = (Placement::Anywhere, Vec::new());
     for_each_watched_key(args.get(1), |_, key, _| {
-        combined = combined.combine(Placement::Slot(slot_of(key)));
+        combined = combined.combine_independent(Placement::Slot(slot_of(key)));
     });
     for queued in args.iter_from(2) {
         if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
-            combined = combined.combine(placement_in_transaction(spec, args, is_cluster_scope));
+            combined = combined.combine_independent(placement_in_transaction(
+                spec,
+                args,
+                is_cluster_scope,
+            ));
         }
     }
     combined

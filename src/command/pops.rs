@@ -48,6 +48,10 @@ pub const CANCELLED_ERROR: Error = Error::from_static("TRYAGAIN the pop was canc
 const SLOTS_MOVED_ERROR: Error =
     Error::from_static("TRYAGAIN the slots of these pops belong to another group");
 
+/// Makes the sender repeat `__return`.
+const SLOT_LOCKED_ERROR: Error =
+    Error::from_static("TRYAGAIN the slot of one of these pops is locked");
+
 const fn spec(id: u16, name: &'static str, summary: &'static str) -> Spec {
     Spec {
         keys: Keys::Custom(|_, _| KeyScope::All),
@@ -216,13 +220,21 @@ pub(super) fn return_pops(
     });
     found.sort_unstable();
     // The other pops found nothing, were returned before, or are still on their way to the log.
-    let cancelled_ms = context.now_ms;
+    let (cancelled_ms, catalog, mut is_any_locked) = (context.now_ms, context.catalog, false);
     for_each_shard(context, |pops| {
+        is_any_locked |= catalog.locked_slots().is_some_and(|locked| {
+            pops.iter().any(|pop| {
+                ids.binary_search(&pop.info.id).is_ok() && locked.contains(slot_of(pop.key))
+            })
+        });
         for &id in ids.iter().filter(|id| found.binary_search(id).is_err()) {
             pops.cancel(CancelledPop { id, cancelled_ms });
         }
     });
-    check_slots(context, args.get(1))
+    match is_any_locked {
+        true => Err(SLOT_LOCKED_ERROR),
+        false => check_slots(context, args.get(1)),
+    }
 }
 
 /// Runs `__redeliver`.
@@ -243,7 +255,7 @@ pub(super) fn redeliver(
     Ok(Reply::Ok)
 }
 
-/// Removes the pops in this group's slots for which `goes_back` returns a value, and returns their ids. If the value is
+/// Removes the pops in served, unlocked slots for which `goes_back` returns a value, and returns their ids. If it is
 /// true, the elements go back: those of the newest pop first, which restores the order of a list. They are dropped if
 /// the key now holds another type, if its database has become eventual, or if the cluster replicates from another
 /// server.
@@ -253,7 +265,7 @@ fn put_back(
     goes_back: impl Fn(&PopInfo) -> Option<bool>,
 ) -> Vec<u64> {
     let catalog = context.latest_catalog();
-    let (slots, is_replica) = (catalog.active_slots().clone(), catalog.has_active_source());
+    let (slots, is_replica) = (catalog.unlocked_slots(), catalog.has_active_source());
     let eventual_dbs = catalog.eventually_consistent_db_mask();
     let (mut ids, mut pushes) = (Vec::new(), Vec::new());
     for_each_shard(context, |pops| {

@@ -19,7 +19,7 @@ use super::script_stop::LongScript;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
-use super::{eval, pops, replicaof};
+use super::{cross_group, eval, pops, replicaof};
 
 /// Where a key change was made: the log position of the write ([`Context::version`]) and the shard index.
 pub type ChangeOrigin = (u64, usize);
@@ -238,6 +238,11 @@ fn run_compound_command<L: Listener>(
         _ if spec.id == ONCE_ID => once::run(context, args, &mut nested),
         _ if spec.id == super::fan_out::FLUSH_ID => {
             super::fan_out::flush(context, args, &mut nested)
+        }
+        _ if cross_group::is_step(spec.id) => {
+            cross_group::run_step(spec, context, args, |context, spec, db, args| {
+                nested.run_queued(context, spec, db, args)
+            })
         }
         _ if spec.id == pops::RETURN_ID => pops::return_pops(context, args, &mut nested),
         _ if spec.id == pops::REDELIVER_ID => pops::redeliver(context, args, &mut nested),

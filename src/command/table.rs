@@ -21,6 +21,7 @@
 //! | 680-689 | moving slots between Raft groups |
 //! | 690-699 | parts of commands that span Raft groups |
 //! | 700-749 | ACL users |
+//! | 750-759 | steps of transactions that span Raft groups |
 //! | 760-769 | placeholders that represent custom commands in the Raft log |
 //! | 790-799 | replication from and to Redis |
 //! | 800 on | custom commands of an embedding application; these ids are local to the process |
@@ -64,6 +65,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     super::moves::SPECS,
     super::fan_out::SPECS,
     super::wait_parts::SPECS,
+    super::cross_group::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,
@@ -270,7 +272,8 @@ mod tests {
                         | once::ONCE_ID
                         | crate::command::fan_out::FLUSH_ID
                 )
-                || pops::puts_elements_back(spec);
+                || pops::puts_elements_back(spec)
+                || crate::command::cross_group::is_step(spec.id);
             assert_eq!(
                 spec.handler.is_none(),
                 spec.route == Route::Session || needs_no_handler,

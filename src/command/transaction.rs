@@ -18,7 +18,7 @@ use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
 use super::spec::{Category, Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::by_id;
 use super::user_names::user_or_deny_all;
-use super::{custom, eval, mutation, replicaof};
+use super::{cross_group, custom, eval, mutation, replicaof};
 
 /// Id of `__exec`, the mutation that carries a transaction.
 pub const EXEC_ID: u16 = 330;
@@ -109,12 +109,13 @@ pub(super) const SPECS: &[Spec] = &[
 ];
 
 /// The arguments of the transaction that a command carries, laid out as those of `__exec`. `None` for a command other
-/// than `__exec` and `__once`.
+/// than `__exec`, `__once` and the steps that carry a part.
 #[inline]
 pub fn transaction_args<'a>(spec: &Spec, args: Args<'a>) -> Option<Args<'a>> {
     match spec.id {
         EXEC_ID => Some(args),
         ONCE_ID => Some(args.skip(RECEIPT_ARGUMENT_COUNT)),
+        id if cross_group::carries_part(id) => Some(args.skip(1)),
         _ => None,
     }
 }
@@ -208,7 +209,7 @@ fn visit_keys(
     }
     for_each_watched_key(transaction.get(1), |db, key, _| visit(db, key));
     let mut spans = Vec::new();
-    let mut scope = KeyScope::Named;
+    let mut scope = spec.for_each_key(args, |_| {});
     for queued in transaction.iter_from(2) {
         if let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) {
             scope = scope.max(visit_keys(catalog, spec, db, args, visit));
@@ -229,13 +230,28 @@ pub fn decode_queued_command<'a>(
     Some((spec, header.db, args))
 }
 
+/// Runs one queued command, given its spec, database and arguments.
+pub trait RunQueued:
+    FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>
+{
+}
+
+impl<F: FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>> RunQueued for F {}
+
 /// Runs a transaction. Returns null if a watched key has changed, and otherwise the replies of `run` to each queued
 /// command in order. As in Redis, a failing command does not stop the others.
 pub fn run_transaction(
     context: &mut Context<'_>,
     args: Args<'_>,
-    mut run: impl FnMut(&mut Context<'_>, &'static Spec, u8, Args<'_>) -> Reply<'static>,
+    run: impl RunQueued,
 ) -> Reply<'static> {
+    match are_watched_keys_unchanged(context, args) {
+        true => Reply::Array(run_queued_commands(context, args, run)),
+        false => Reply::NullArray,
+    }
+}
+
+pub(super) fn are_watched_keys_unchanged(context: &mut Context<'_>, args: Args<'_>) -> bool {
     let mut unchanged = true;
     for_each_watched_key(args.get(1), |db, key, version| {
         unchanged &= context.on_shard_of(key, |context| {
@@ -247,9 +263,14 @@ pub fn run_transaction(
             context.catalog.client_visible_version(key, current) == version
         });
     });
-    if !unchanged {
-        return Reply::NullArray;
-    }
+    unchanged
+}
+
+pub(super) fn run_queued_commands(
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    mut run: impl RunQueued,
+) -> Vec<Reply<'static>> {
     let mut spans = Vec::new();
     let replies = args
         .iter_from(2)
@@ -271,7 +292,7 @@ pub fn run_transaction(
                 "ERR unreadable command in a transaction",
             )),
         });
-    Reply::Array(replies.collect())
+    replies.collect()
 }
 
 /// The user whose ACL applies to a command's nested calls, from the catalog at its log position.

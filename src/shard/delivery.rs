@@ -102,6 +102,19 @@ pub struct BatchOrigin {
     pub submitted_ms: u64,
     /// The commands have waited behind others that timed out, so they do not wait for a quorum.
     pub is_overdue: bool,
+    pub on_lock: OnLock,
+}
+
+/// What becomes of a batch's commands on slots that a transaction over several groups has locked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OnLock {
+    /// They are retried only if no later request of their connection can have overtaken them.
+    #[default]
+    RetryIfLast,
+    /// They are retried: their connections add nothing to a later batch meanwhile.
+    Retry,
+    /// They are reads that may be stale, or that began before the lock, so they run.
+    Run,
 }
 
 /// The terms on which a client keeps waiting after its blocking command failed for lack of a quorum. The command is
@@ -145,6 +158,7 @@ impl BatchOrigin {
             resumed_wait: None,
             submitted_ms: self.submitted_ms,
             is_overdue: self.is_overdue,
+            on_lock: self.on_lock,
         }
     }
 }

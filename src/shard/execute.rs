@@ -36,8 +36,8 @@ pub trait Host: Listener {
         self.reply(origin, caller, &mut |out| encode_bulk(value, out));
     }
 
-    /// Forwards a command that did not run because another Raft group serves its hash slot. That group will reply.
-    fn forward_misrouted(&mut self, _origin: usize, _forward: ForwardedCommand) {}
+    /// Forwards a local client's command that did not run, because its slot is locked or another Raft group serves it.
+    fn forward_misrouted(&mut self, _forward: ForwardedCommand) {}
 
     /// Takes over a blocking command that this shard cannot run.
     fn hand_back_wait(&mut self, _wait: RemoteWait) {}

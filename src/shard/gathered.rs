@@ -38,6 +38,7 @@ pub(super) fn can_run_on_any_shard(spec: &Spec) -> bool {
         || spec.group == Group::Scripting
         || is_replicaof_command(spec)
         || puts_elements_back(spec)
+        || crate::command::cross_group::is_step(spec.id)
         || spec.id == crate::command::moves::TAKE_ID
 }
 

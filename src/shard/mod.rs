@@ -48,8 +48,9 @@ mod tests;
 
 pub use blocking::wait_deadline_ms;
 pub use delivery::{
-    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, PART_CLIENT_BIT,
-    POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS, WaiterId,
+    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, OnLock,
+    PART_CLIENT_BIT, POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS,
+    WaiterId,
 };
 pub use execute::Host;
 pub use install::InstallStep;

@@ -3,17 +3,19 @@
 //!
 //! The node that accepts a command routes it, but a split or a move of its slot may commit before the command does.
 //! So every replica checks again at the command's log position. A command whose slot has moved changes nothing, and is
-//! returned to its client's node, which forwards it.
+//! returned to its client's node, which forwards it. So is a command on a slot that a transaction has locked.
 
 use std::sync::Arc;
 
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
+use crate::catalog::Catalog;
+use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY, key_slots, waits_for_lock};
 use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{Spec, mutation, placement, placement_error, placement_in_scope};
 use crate::net::resp::{Span, encode_error};
 
-use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT, REMOTE_ORIGIN_CORE};
+use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT, OnLock, REMOTE_ORIGIN_CORE};
 use super::execute::{Command, Host};
 use super::waiting::{UnblockReason, Waiter};
 use super::worker::Shard;
@@ -58,6 +60,34 @@ pub struct Handback {
     pub pause_count: u64,
 }
 
+impl Handback {
+    pub fn new(catalog: &Catalog) -> Handback {
+        Handback {
+            group: catalog.group_id(),
+            pause_count: catalog.pause_count(),
+        }
+    }
+}
+
+/// Why a group does not run a command.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Decline {
+    pub placement: Placement,
+    /// The group serves the command's slots, but one of them is locked.
+    pub is_locked: bool,
+}
+
+impl Decline {
+    /// The reply that tells another node so.
+    fn reply(self) -> &'static [u8] {
+        match self.placement {
+            _ if self.is_locked => LOCKED_REPLY,
+            Placement::SeveralSlots => MISROUTED_REPLY,
+            _ => b"",
+        }
+    }
+}
+
 /// Where a command must run; `None` if it is malformed.
 #[inline]
 pub(super) fn placement_of(
@@ -75,6 +105,19 @@ pub(super) fn placement_of(
     })
 }
 
+impl Command<'_> {
+    fn ignores_locks(&self) -> bool {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ReadPastLock)
+            && self.caller.is_some_and(|caller| caller.is_read)
+        {
+            return true;
+        }
+        self.local_batch
+            .is_some_and(|batch| batch.on_lock == OnLock::Run)
+    }
+}
+
 impl ForwardedCommand {
     /// A request to redirect the client with `MOVED`, for a command that cannot be forwarded, such as a blocking one.
     fn redirect(caller: Caller, placement: Placement) -> ForwardedCommand {
@@ -89,9 +132,9 @@ impl ForwardedCommand {
 }
 
 impl Shard {
-    /// Returns where a command of the current delivery must run, if that is not here.
+    /// Returns why a command of the current delivery cannot run here, if it cannot.
     #[inline]
-    pub(super) fn placement_if_not_served(&mut self, command: &Command<'_>) -> Option<Placement> {
+    pub(super) fn check_slots(&mut self, command: &Command<'_>) -> Option<Decline> {
         let served = self.served_slots.as_ref()?;
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::ExpireImportedKeys)
@@ -100,18 +143,51 @@ impl Shard {
         {
             return None;
         }
-        placement_of(command, self.is_cluster_scope, &mut self.spans)
-            .filter(|target| !served.can_run(*target))
+        let placement = placement_of(command, self.is_cluster_scope, &mut self.spans)?;
+        let locked = self
+            .catalog
+            .locked_slots()
+            .filter(|_| !command.ignores_locks());
+        let (is_served, is_locked) = match placement {
+            Placement::Slot(slot) => (
+                served.slots.contains(slot),
+                locked.is_some_and(|locked| waits_for_lock(command.spec, slot, locked)),
+            ),
+            Placement::SeveralSlots => {
+                let slots = key_slots(
+                    command.spec,
+                    mutation::parse_args(command.bytes, command.header, &mut self.spans)?,
+                );
+                (
+                    slots.iter().all(|slot| served.slots.contains(*slot)),
+                    locked.is_some_and(|locked| slots.iter().any(|slot| locked.contains(*slot))),
+                )
+            }
+            _ => (served.can_run(placement), false),
+        };
+        (!is_served || is_locked).then_some(Decline {
+            placement,
+            is_locked: is_served,
+        })
     }
 
-    /// Rejects or forwards a command whose keys lie outside this group's slots.
+    /// Whether a direct read that starts now could miss a transaction that has committed in another group.
+    /// The other shards lend their keyspaces for each lock, and learn of it when they get them back.
+    #[inline]
+    pub fn may_have_locked_slots(&self) -> bool {
+        self.catalog.is_partitioned()
+            && (self.catalog.locked_slots().is_some() || self.is_keyspace_lent())
+    }
+
+    /// Rejects or forwards a command that cannot run here.
     #[cold]
-    pub(super) fn reject_or_forward_misrouted(
+    pub(super) fn reject_or_forward(
         &mut self,
         command: &Command<'_>,
-        target: Placement,
+        decline: Decline,
         host: &mut impl Host,
     ) {
+        let target = decline.placement;
         let Some(caller) = command.caller else {
             return;
         };
@@ -134,9 +210,14 @@ impl Shard {
         if caller.client == INTERNAL_CLIENT && target != Placement::FirstGroup {
             return;
         }
+        if command.origin == REMOTE_ORIGIN_CORE {
+            return host.reply(command.origin, caller, &mut |out| {
+                out.extend_from_slice(decline.reply())
+            });
+        }
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
-        let is_fan_out = target == Placement::AllSlots;
-        let is_local = !is_fan_out
+
+        let is_local = !target.needs_coordinator()
             && !self.catalog.is_cluster_scope()
             && args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
         // A delivery's slots are those at its start, so the catalog may already serve the slot again.
@@ -145,8 +226,11 @@ impl Shard {
             .is_some_and(|slot| self.catalog.owned_slots().contains(slot));
         // A command that is declined after a handover must queue behind those that were declined in its pause.
         let follows_pause = target.slot().is_some() && self.catalog.pause_count() > 0;
-        let may_return =
-            is_fan_out || is_owned || follows_pause || self.catalog.undecided_split().is_some();
+        let may_return = match command.local_batch {
+            _ if target.needs_coordinator() => true,
+            Some(batch) if decline.is_locked && batch.on_lock == OnLock::Retry => false,
+            _ => is_owned || follows_pause || self.catalog.undecided_split().is_some(),
+        };
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),
             false => ForwardedCommand {
@@ -156,13 +240,10 @@ impl Shard {
                 durability: command
                     .local_batch
                     .map_or(Durability::Low, BatchOrigin::durability),
-                returned_by_group: may_return.then(|| Handback {
-                    group: self.catalog.group_id(),
-                    pause_count: self.catalog.pause_count(),
-                }),
+                returned_by_group: may_return.then(|| Handback::new(&self.catalog)),
             },
         };
-        host.forward_misrouted(command.origin, forward);
+        host.forward_misrouted(forward);
     }
 
     /// Unblocks the clients blocked on keys whose slots this group no longer owns.
@@ -259,10 +340,7 @@ fn placement_of_waiter(waiter: &Waiter) -> Placement {
 /// Redirects a blocked client with `MOVED`. Replaces its client id with `INTERNAL_CLIENT`, so that the shard's reply is
 /// discarded.
 pub(super) fn redirect(waiter: &mut Waiter, target: Placement, host: &mut impl Host) {
-    host.forward_misrouted(
-        waiter.origin,
-        ForwardedCommand::redirect(waiter.caller, target),
-    );
+    host.forward_misrouted(ForwardedCommand::redirect(waiter.caller, target));
     waiter.caller.client = INTERNAL_CLIENT;
 }
 

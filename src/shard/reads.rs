@@ -5,7 +5,7 @@
 
 use super::delivery::Caller;
 use super::execute::{Command, Host};
-use super::ownership::placement_of;
+use super::ownership::{Decline, placement_of};
 use super::router::Fences;
 use super::worker::Shard;
 
@@ -129,7 +129,14 @@ impl Shard {
             && let Some(placement) = placement_of(&command, false, &mut self.spans)
             && !served.can_run(placement)
         {
-            return self.reject_or_forward_misrouted(&command, placement, host);
+            return self.reject_or_forward(
+                &command,
+                Decline {
+                    placement,
+                    is_locked: false,
+                },
+                host,
+            );
         }
         self.execute(&command, &mut [], host);
     }

@@ -360,8 +360,12 @@ impl Shard {
         let rng = &mut self.rng;
         let next_seed = || rng.next_u64();
         let served = self.catalog.served_slots();
-        let is_served =
-            |key: &[u8]| served.is_none_or(|served| served.slots.contains(slot_of(key)));
+        let is_served = |key: &[u8]| {
+            served.is_none_or(|served| {
+                let slot = slot_of(key);
+                served.slots.contains(slot) && !self.catalog.is_locked(slot)
+            })
+        };
         self.keyspace.find_victims(
             &mut self.eviction_pool,
             eviction,
@@ -545,8 +549,8 @@ impl Shard {
                     caller,
                     (header, spec, bytes),
                 );
-                match self.placement_if_not_served(&command) {
-                    Some(placement) => self.reject_or_forward_misrouted(&command, placement, host),
+                match self.check_slots(&command) {
+                    Some(decline) => self.reject_or_forward(&command, decline, host),
                     None if self.is_write_on_replica(&command) => {
                         self.reject_write_on_replica(&command, host)
                     }

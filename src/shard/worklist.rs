@@ -182,17 +182,17 @@ impl Shard {
         let ordinals = (id.1, self.cursor.write_ordinal + item.writes_before);
         let command =
             Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
-        let misplaced = self.placement_if_not_served(&command);
-        if misplaced.is_some() || self.is_write_on_replica(&command) {
+        let decline = self.check_slots(&command);
+        if decline.is_some() || self.is_write_on_replica(&command) {
             // If another Raft group serves a slot, a single shard forwards all commands for that slot, so that they
             // stay in order.
-            let replier = match misplaced {
+            let replier = match decline.map(|decline| decline.placement) {
                 Some(Placement::Slot(slot)) => shard_of(slot, self.shards),
                 _ => replier,
             };
-            match misplaced {
+            match decline {
                 _ if replier != self.id => {}
-                Some(placement) => self.reject_or_forward_misrouted(&command, placement, host),
+                Some(decline) => self.reject_or_forward(&command, decline, host),
                 None => self.reject_write_on_replica(&command, host),
             }
             if matches!(item.work, WorkKind::Subrequest { .. }) && caller.is_some() {

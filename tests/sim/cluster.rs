@@ -42,6 +42,8 @@ pub struct ClusterSetup {
     pub has_slot_moves: bool,
     /// `keyspace-scope` is `cluster`, and a client checks the commands that cover all slots.
     pub is_cluster_scope: bool,
+    /// Adds the clients and faults of the module `transactions`. Needs `is_cluster_scope`.
+    pub transactions: Option<crate::transactions::TransactionFaults>,
     /// Replaces the random choice of where the faults of slot moves strike.
     pub move_ambush: Option<MoveAmbush>,
     pub cores: usize,

@@ -62,6 +62,8 @@ pub async fn heal_and_converge(
         } else if cluster.setup.has_multiple_groups() {
             complete = splitting::check_splits_complete(cluster);
         }
+        complete =
+            complete.and_then(|()| crate::transactions::check_transactions_complete(cluster));
         let is_caught_up = |digests: &Vec<Option<(u64, Digest)>>| {
             let index = |one: &Option<(u64, _)>| one.as_ref().map_or(0, |one| one.0);
             let first = index(&digests[0]);

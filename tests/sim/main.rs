@@ -69,6 +69,7 @@ mod splits;
 mod splitting;
 mod swarm;
 mod system;
+mod transactions;
 #[allow(
     clippy::cloned_ref_to_slice_refs,
     reason = "exempt: older than this check"

@@ -29,7 +29,7 @@ use crate::swarm;
 const DEFAULT_SEED_COUNT: u64 = 16;
 
 /// How often the nodes' catalogs are inspected for a new stage. Shorter than most writes to a log.
-const STAGE_POLL_INTERVAL: Duration = Duration::from_micros(500);
+pub const STAGE_POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// Each topology is the number of Raft groups at bootstrap, and the parent cohort of each later split.
 const TOPOLOGIES: &[(u64, &[usize])] = &[(2, &[]), (3, &[]), (2, &[]), (1, &[0])];
@@ -69,12 +69,14 @@ enum MoveStage {
 
 /// The nodes that a fault strikes, relative to the one on which a move has reached a stage.
 #[derive(Debug, Clone, Copy)]
-enum Victims {
+pub enum Victims {
     Origin,
     OwnGroup,
     OtherGroups,
     OtherLeaders,
     AllLeaders,
+    /// One follower of each group, so that all keep their leaders.
+    OneFollowerEach,
 }
 
 const RANDOM_VICTIMS: &[Victims] = &[
@@ -133,7 +135,7 @@ fn count(cluster: &Cluster, change: impl FnOnce(&mut MoveCounts)) {
     cluster.move_counts.set(counts);
 }
 
-fn pick<T: Clone>(items: &[T]) -> T {
+pub fn pick<T: Clone>(items: &[T]) -> T {
     items[sim::below(items.len() as u64) as usize].clone()
 }
 
@@ -302,7 +304,7 @@ async fn watch_stages(driver: Rc<SplitDriver>) {
                         .then(|| pick(RANDOM_VICTIMS)),
                 };
                 if let Some(victims) = victims {
-                    inject_move_fault(&driver, stage, machine, victims);
+                    inject_stage_fault(&driver, stage, machine, victims);
                 }
             }
         }
@@ -326,24 +328,33 @@ fn check_ended_moves(machine: &Machine) -> Result<(), String> {
     }
 }
 
-/// `origin` is the machine on which the move reached `stage`, normally a leader.
-fn inject_move_fault(driver: &SplitDriver, stage: MoveStage, origin: &Machine, victims: Victims) {
+/// `origin` is the machine on which a move or a transaction reached `stage`, normally a leader.
+pub fn inject_stage_fault(
+    driver: &SplitDriver,
+    stage: impl std::fmt::Debug,
+    origin: &Machine,
+    victims: Victims,
+) {
     let (cluster, fault) = (driver.cluster.clone(), pick(&driver.faults));
     if fault == SplitFault::Abort {
         return driver.spawn(async move { abort_moves(&cluster).await });
     }
     let is_in_group = |machine: &Machine| machine.group_id.get() == origin.group_id.get();
+    let mut struck_groups = BTreeSet::new();
     let is_victim = |machine: &&Rc<Machine>| match victims {
         Victims::Origin => machine.number == origin.number,
         Victims::OwnGroup => is_in_group(machine),
         Victims::OtherGroups => !is_in_group(machine),
         Victims::OtherLeaders => !is_in_group(machine) && machine.is_leader(),
         Victims::AllLeaders => machine.is_leader(),
+        Victims::OneFollowerEach => {
+            !machine.is_leader() && struck_groups.insert(machine.group_id.get())
+        }
     };
     let victims = Vec::from_iter(cluster.machines.iter().filter(is_victim));
     let numbers = Vec::from_iter(victims.iter().map(|one| one.number));
     tracing::info!(
-        "move fault: {fault:?} of {numbers:?}, {stage:?} on {}",
+        "stage fault: {fault:?} of {numbers:?}, {stage:?} on {}",
         origin.number
     );
     for victim in victims {

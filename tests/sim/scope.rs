@@ -16,6 +16,7 @@ use crate::reply::Reply;
 use crate::run::{Plan, RunStats};
 use crate::seeds::{env_number, run_seeds_in_parallel, seed_count};
 use crate::splitting::SplitDriver;
+use crate::transactions::TransactionFaults;
 use crate::workload::Worker;
 
 const DEFAULT_SEED_COUNT: u64 = 8;
@@ -147,6 +148,7 @@ async fn run_client(driver: Rc<SplitDriver>) {
 pub fn plan(seed: u64) -> Plan {
     let mut plan = moving::plan(seed);
     (plan.setup.is_cluster_scope, plan.setup.durability) = (true, "high");
+    plan.setup.transactions = Some(TransactionFaults::Anywhere);
     plan
 }
 

@@ -18,6 +18,7 @@ use crate::moving;
 use crate::nemesis::{self, cut_link, heal_link, restart_later, sleep_random_ms, spawn_on_node};
 use crate::outages::schedule_fault_end;
 use crate::ownership::{SplitEvent, SplitStage};
+use crate::transactions::TransactionFaults;
 use crate::workload::Worker;
 
 /// A fault injected at a stage of a split.
@@ -83,8 +84,15 @@ impl SplitDriver {
             self.spawn_pipelines(machine.number, u64::MAX, 800);
         }
         self.spawn(self.global_clients.clone().run());
-        if self.cluster.setup.is_cluster_scope {
+        let transactions = self.cluster.setup.transactions;
+        // A run that looks for a planted bug in transactions is faster without the other clients.
+        if self.cluster.setup.is_cluster_scope
+            && !matches!(transactions, Some(TransactionFaults::At(..)))
+        {
             crate::scope::start(&self);
+        }
+        if let Some(faults) = transactions {
+            crate::transactions::start(&self, faults);
         }
         if self.cluster.setup.has_slot_moves {
             moving::start(&self);

@@ -197,9 +197,11 @@ impl Worker {
     }
 
     /// The name of a key for multi-key commands; `kind` is its prefix. With several Raft groups, a hash tag puts all
-    /// keys that are in use at the same time (one generation, see [`KeyGenerations`]) in the same slot.
+    /// keys that are in use at the same time (one generation, see [`KeyGenerations`]) in the same slot, unless they are
+    /// for transactions over several groups.
     fn key_name(&self, kind: char, key: u64) -> String {
-        match self.cluster.setup.has_multiple_groups() {
+        let setup = &self.cluster.setup;
+        match setup.has_multiple_groups() && (kind == 'q' || setup.transactions.is_none()) {
             true => format!("{kind}{key}{{{kind}{}}}", key / KEYS_PER_GENERATION),
             false => format!("{kind}{key}"),
         }
@@ -293,7 +295,10 @@ impl Worker {
         result
     }
 
-    async fn random_list_transaction(&self, session: &ClientSession) -> Result<(), RequestError> {
+    pub async fn random_list_transaction(
+        &self,
+        session: &ClientSession,
+    ) -> Result<(), RequestError> {
         let generation = self.history.generations().lists;
         let count = 1 + sim::below(3);
         let ops: Vec<MicroOp> = (0..count)
@@ -528,7 +533,10 @@ impl Worker {
         Ok(())
     }
 
-    async fn random_string_transaction(&self, session: &ClientSession) -> Result<(), RequestError> {
+    pub async fn random_string_transaction(
+        &self,
+        session: &ClientSession,
+    ) -> Result<(), RequestError> {
         let generation = self.history.generations().strings;
         let (writes, first) = (sim::below(2) == 0, sim::below(KEYS_PER_GENERATION));
         let keys = (0..1 + sim::below(KEYS_PER_GENERATION))

@@ -190,3 +190,43 @@ pub const MOVE_HISTORY_MAX: usize = 8;
 
 /// The most ranges that a move may leave a group with. Backup folders are named after them, within 255 bytes.
 pub const GROUP_RANGES_MAX: usize = 20;
+
+/// How long a group waits for the coordinator of a transaction that has locked some of its slots, before it asks for the
+/// decision. With an election before it, it stays below the default `no-quorum-timeout`.
+pub const LOCK_TIMEOUT_MS: u64 = 1000;
+
+/// How long after that timeout a leader logs that the deciding group is silent.
+pub const LOCK_WARNING_MS: u64 = 3000;
+
+/// How long a split or a move waits for the locks on its slots. New transactions on them wait meanwhile.
+pub const LOCK_DRAIN_MS: u64 = 2 * LOCK_TIMEOUT_MS;
+
+/// A command that found a slot locked is sent again after the time that it has waited, divided by this.
+pub const LOCK_BACKOFF_DIVISOR: u64 = 16;
+
+/// A request loses its place in a leader's queue for locks unless it is sent again within this time.
+pub const LOCK_WAITER_IDLE_MS: u64 = 4 * FORWARD_BACKOFF_MS_MAX;
+
+/// The length of that queue. Further requests compete without a place in it.
+pub const LOCK_WAITERS_MAX: usize = 1024;
+
+/// How often a read over several groups is tried without locks, while its keys keep changing.
+pub const OPTIMISTIC_READS_MAX: usize = 2;
+
+/// A leader drops the decisions that nobody needs at this interval, or at each tick while it has this many.
+pub const DECISION_CLEANUP_MS: u64 = 1000;
+pub const DECISION_CLEANUP_COUNT: usize = 128;
+
+/// How long a group keeps the record of an abort. Only the cost of dropping it depends on that.
+pub const ABORT_RETENTION_MS: u64 = if cfg!(feature = "sim") { 2000 } else { 60_000 };
+
+/// How long a leader keeps the reply to a part that it has run in place of a slow coordinator.
+pub const RESOLVED_REPLY_RETENTION_MS: u64 = 10_000;
+
+/// The maximum size of a request that locks slots in several groups. A group also takes no further lock while its
+/// stored parts exceed this, since checkpoints and digests copy them. Logged commands depend on the value.
+pub const LOCKED_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// Bounds on the pipelined commands that run as one transaction. More keys would lock too many slots at once.
+pub const MERGED_ARGUMENTS_MAX: usize = 512;
+pub const MERGED_BYTES_MAX: usize = 256 * 1024;

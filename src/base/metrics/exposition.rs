@@ -345,8 +345,9 @@ fn write_raft_group_metrics(page: &mut MetricsWriter, cluster: &Fields) {
     let plain = [
         ("groups", GAUGE, "Raft groups that share the slots.", "cluster_groups"),
         ("moves", GAUGE, "Slot moves in progress.", "cluster_moves"),
+        ("locked_slots", GAUGE, "Slots of this node's group that transactions have locked.", "cluster_locked_slots"),
         ("own_group", GAUGE, "The id of this node's group, as in RAFT GROUPS.", "cluster_group"),
-        ("crossslot_calls_total", COUNTER, "Commands over several slots, which a partitioned cluster refuses.", "cluster_crossslot_calls"),
+        ("crossslot_calls_total", COUNTER, "Commands over several slots, before the cluster is partitioned.", "cluster_crossslot_calls"),
     ];
     for (name, kind, help, field) in plain {
         let name = format!("quorate_cluster_{name}");

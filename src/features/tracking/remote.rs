@@ -4,6 +4,8 @@
 //! A read is recorded before it is sent. A change that arrives first removes the record, but its invalidation follows
 //! the read's reply, so the client caches nothing that is not recorded.
 
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::command::{Flags, Group, Spec, decode_queued_command, transaction_args};
 use crate::net::resp::Args;
 use crate::rt::mesh::Outbox;
@@ -15,19 +17,19 @@ use super::message::{ClientRef, TrackingMessage};
 impl Tracking {
     /// Records the keys that a forwarded command reads; for a script, those that it declares. The keys of a write are
     /// invalidated in advance, so that its client does not read the old value from its cache after the reply.
-    /// `may_run_here` is set for a slot that the local group has paused.
+    /// Changes in `local_slots` are seen by the keys' own cores.
     pub fn on_forward(
         &mut self,
         caller: &Caller,
         (spec, args): (&Spec, Args<'_>),
-        may_run_here: bool,
+        local_slots: &SlotSet,
         out: &mut impl Outbox<TrackingMessage>,
     ) {
         if let Some(transaction) = transaction_args(spec, args) {
             let mut spans = Vec::new();
             for queued in transaction.iter_from(2) {
                 if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
-                    self.on_forward(caller, (spec, args), may_run_here, out);
+                    self.on_forward(caller, (spec, args), local_slots, out);
                 }
             }
             return;
@@ -38,12 +40,19 @@ impl Tracking {
         let reader = ClientRef::from_caller(caller).filter(|_| may_read && caller.is_tracked());
         spec.for_each_key(args, |index| {
             let key = args.get(index);
+            let is_local = local_slots.contains(slot_of(key));
             if spec.writes() {
                 self.invalidate_key(key, None);
+                if is_local {
+                    out.send(
+                        self.core_of_key(key),
+                        TrackingMessage::KeysChanged(None, vec![key.into()]),
+                    );
+                }
             }
             if let Some(reader) = reader {
                 self.track_key(key, reader);
-                if may_run_here {
+                if is_local {
                     out.send(
                         self.core_of_key(key),
                         TrackingMessage::KeysRead(reader, vec![key.into()]),

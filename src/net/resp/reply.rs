@@ -79,6 +79,14 @@ impl Error {
             "ERR wrong number of arguments for '{name}' command"
         ))
     }
+
+    /// The reply to an `EXEC` that this error prevents.
+    pub(crate) fn discarding_transaction(self) -> Error {
+        Error::new(format!(
+            "EXECABORT Transaction discarded because of: {}",
+            self.0
+        ))
+    }
 }
 
 /// The minimum size of a bulk string that counts as large. Writing a smaller one takes at most about 10 us.

@@ -51,6 +51,9 @@ pub struct Topology {
     pub is_bootstrapping: bool,
     /// After a split, this node still stores keys whose slots belong to another group.
     pub has_unowned_keys: bool,
+    pub locked_slot_count: usize,
+    /// The decisions on transactions over several groups that the local group still keeps.
+    pub decision_count: usize,
     /// The slots that the local log assigns to this group, regardless of what other groups report; `None` if the group
     /// has no slots yet.
     pub owned_slots: Option<SlotSet>,
@@ -186,6 +189,8 @@ impl Topology {
             ),
             ("forming", flag(self.is_bootstrapping)),
             ("unowned_keys", flag(self.has_unowned_keys)),
+            ("locked_slots", self.locked_slot_count.to_string()),
+            ("transaction_decisions", self.decision_count.to_string()),
             ("catalog_revision", self.local.revision.to_string()),
             ("catalog_digest", format!("{:016x}", self.catalog_digest)),
             (

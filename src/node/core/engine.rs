@@ -33,7 +33,7 @@ use crate::node::order::submission::Submission;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
-use crate::shard::{PlanOptions, Router, Shard};
+use crate::shard::{OnLock, PlanOptions, Router, Shard};
 
 use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;
@@ -512,6 +512,11 @@ impl Engine {
         submission.plan(self.plan_options());
         submission.local.submitted_ms = clock::monotonic_ms();
         submission.local.is_overdue = self.overdue.is_batch_overdue();
+        submission.local.on_lock = match self.outbox.routing.expects_locks {
+            _ if submission.is_immediate => OnLock::Run,
+            true => OnLock::Retry,
+            false => OnLock::RetryIfLast,
+        };
         submission.local.sync |= self.may_not_know_min_durability();
         let (counters, callers) = (&mut self.metrics.counters, &submission.local.callers);
         counters.commands_proposed +=

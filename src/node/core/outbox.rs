@@ -476,14 +476,8 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         }
     }
 
-    fn forward_misrouted(&mut self, origin: usize, forward: ForwardedCommand) {
-        match origin < self.outbox.layout.cores {
-            true => self.outbox.routing.forwards.push(forward),
-            // An empty reply makes the client's node reroute the request.
-            false => self
-                .outbox
-                .reply_to_proxied_request(&forward.caller, &mut |_| {}),
-        }
+    fn forward_misrouted(&mut self, forward: ForwardedCommand) {
+        self.outbox.routing.forwards.push(forward);
     }
 
     fn hand_back_wait(&mut self, wait: RemoteWait) {

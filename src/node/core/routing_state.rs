@@ -31,7 +31,10 @@ pub struct RoutingState {
     pub slots: Option<ServedSlots>,
     /// Also includes the slots that a move has paused.
     owned_slots: SlotSet,
-    /// How many times `slots` has changed. It is 0 if the cluster has had one group ever since this node started.
+    /// The cluster is partitioned and has `keyspace-scope cluster`, so a shard may decline a command for a lock.
+    pub expects_locks: bool,
+    /// How many times `slots` or `expects_locks` has changed. It is 0 if the cluster has had one group ever since this
+    /// node started.
     pub slot_change_count: u32,
     /// The group's slots have changed, and clients may be blocked on keys outside them.
     pub slots_changed: bool,
@@ -71,7 +74,12 @@ impl RoutingState {
         self.unreplicated_scripts
             .retain(|(sha, _)| !has_new_revision && catalog.script(sha.as_bytes()).is_none());
         self.sent_scripts.clear();
-        self.slot_change_count += u32::from(before != self.slots);
+        let expected_locks = std::mem::replace(
+            &mut self.expects_locks,
+            catalog.is_partitioned() && catalog.is_cluster_scope(),
+        );
+        self.slot_change_count +=
+            u32::from(before != self.slots || expected_locks != self.expects_locks);
         let serves_others =
             before.map(|before| before.slots).unwrap_or_default() != *catalog.active_slots();
         let owns_others = std::mem::replace(&mut self.owned_slots, catalog.owned_slots().clone())
@@ -132,6 +140,12 @@ impl RoutingState {
             self.unreplicated_scripts.insert(0, (sha, body.to_vec()));
         }
         is_new
+    }
+
+    /// Keeps the first of each run of `slots` that one group serves.
+    pub fn one_slot_per_group(&self, mut slots: Vec<u16>) -> Vec<u16> {
+        slots.dedup_by_key(|slot| self.routes.lookup(*slot).map(|(group, _)| group));
+        slots
     }
 
     /// Returns the body of a script that `EVAL` cached on this node, to send along with a forwarded command. Returns

@@ -39,6 +39,12 @@ impl Engine {
 
     #[cold]
     pub(super) fn on_catalog_change(&mut self, catalog: Arc<Catalog>) {
+        if catalog.is_partitioned() && catalog.differs_only_in_transactions(&self.catalog) {
+            self.groups()
+                .inspect(|groups| groups.on_transactions_change(catalog.clone()));
+            self.catalog = catalog;
+            return;
+        }
         self.config.follow(catalog.settings());
         self.admission.on_catalog_change(&catalog);
         self.outbox.pubsub.clear_publish_detector_cache();

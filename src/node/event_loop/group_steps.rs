@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::slot::Placement;
 use crate::client::Clients;
+use crate::command::{decode_queued_command, placement_in_scope};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, NO_PEER_PORT_ERROR};
-use crate::shard::{ForwardedCommand, Shard};
+use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, OnLock, Shard};
 
 impl Engine {
     /// Submits the iteration's commands for other groups to the Raft core.
@@ -27,6 +27,28 @@ impl Engine {
                 ),
             }
         }
+    }
+
+    /// Forwards a proxied command that the leader has declined, as a shard would.
+    #[cold]
+    pub(super) fn forward_declined_by_leader(
+        &mut self,
+        batch: &BatchOrigin,
+        caller: Caller,
+        command: &[u8],
+    ) {
+        let mut spans = Vec::new();
+        let (spec, _, args) =
+            decode_queued_command(command, &mut spans).expect("an encoded command");
+        let placement = placement_in_scope(spec, args, true);
+        let may_be_overtaken = batch.on_lock != OnLock::Retry || placement.needs_coordinator();
+        self.outbox.routing.forwards.push(ForwardedCommand {
+            caller,
+            placement,
+            command: command.to_vec(),
+            durability: batch.durability(),
+            returned_by_group: may_be_overtaken.then(|| Handback::new(&self.catalog)),
+        });
     }
 
     /// Raft core: queues commands for other groups.
@@ -110,7 +132,7 @@ impl Engine {
     }
 
     /// Takes the returned commands that end their connection's pipeline out of `replies`, and queues them again. No later
-    /// request can have run ahead of those. A command on all slots must not run ahead of an earlier one either.
+    /// request can have run ahead of those. A command on several slots must not run ahead of an earlier one either.
     #[cold]
     fn requeue_returned_commands(
         &mut self,
@@ -124,10 +146,10 @@ impl Engine {
             if let Some(client) = clients.client(one.caller.client)
                 && let end = first_requeued_seqs
                     .entry(one.caller.client)
-                    .or_insert(client.next_reply_seq())
+                    .or_insert(client.seq_after_last_request())
                 && let Some(command) = one.returned_command.take_if(|command| {
                     one.caller.seq.wrapping_add(1) == *end
-                        && (command.placement != Placement::AllSlots
+                        && (!command.placement.needs_coordinator()
                             || client.has_one_request_in_flight())
                 })
             {
@@ -135,7 +157,7 @@ impl Engine {
                 // Holds back new requests, even if this core has not seen the pause.
                 client.forwarding.slot_change_count_when_routed =
                     routing.slot_change_count.wrapping_sub(1);
-                if command.placement == Placement::AllSlots {
+                if command.placement.needs_coordinator() {
                     client.start_blocking_command(0);
                 }
                 requeued.push(*command);

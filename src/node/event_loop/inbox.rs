@@ -9,6 +9,7 @@ use crate::base::error::Unavailable;
 use crate::base::metrics::Stage;
 use crate::base::slot::ShardSet;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT};
+use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY};
 use crate::command::mutation;
 use crate::data::keyspace::PREFETCH_BATCH_LEN;
 use crate::net::resp::{Error, encode, encode_error};
@@ -16,7 +17,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::groups::events::EventKind;
-use crate::node::order::proxy::ProxyReplies;
+use crate::node::order::proxy::{ProxyReplies, commands_with_callers};
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
@@ -555,9 +556,18 @@ impl Engine {
         self.deferred.expiry.on_batch_done(batch.sequence);
         self.writes.on_executed_by_leader(batch, proxied.index);
         let error = Error::new(proxied.reason.to_string());
-        for (caller, reply) in batch.callers.iter().zip(&proxied.replies) {
+        for ((caller, command), reply) in
+            commands_with_callers(&proxied.writes, batch).zip(&proxied.replies)
+        {
             if caller.waiter().is_some() {
                 self.on_waiter_rejected(caller, &proxied.reason, clients);
+            } else if matches!(reply.as_deref(), Some(LOCKED_REPLY | MISROUTED_REPLY)) {
+                if let Some(client) = clients.client(caller.client) {
+                    client.release_held_reply(caller.seq, None);
+                }
+                if caller.client != INTERNAL_CLIENT {
+                    self.forward_declined_by_leader(batch, *caller, command);
+                }
             } else if reply.is_some()
                 || !self.resume_wait(caller, (&proxied.reason, &error), clients)
             {

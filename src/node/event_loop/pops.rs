@@ -79,7 +79,7 @@ impl Engine {
         };
         if cutoffs.is_any_overdue(
             &shard.keyspace().unconfirmed_pops,
-            self.catalog.active_slots(),
+            &self.catalog.unlocked_slots(),
         ) {
             let (caller, sync) = (internal_caller(self.core), self.syncs_settlements());
             self.writes

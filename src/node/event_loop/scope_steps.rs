@@ -1,6 +1,7 @@
 //! The event loop's steps for the blocked, tracking and subscribed clients of a node that answers for all groups. They
 //! connect the cores to the remote waits and event streams on the Raft core (`groups/waits/`, `groups/events/`).
 
+use crate::base::slot::Placement;
 use crate::client::{Clients, WaitHandle};
 use crate::command::decode_queued_command;
 use crate::features::tracking::ClientRef;
@@ -132,14 +133,15 @@ impl Engine {
     pub(super) fn track_forwarded_commands(&mut self, forwards: &[ForwardedCommand]) {
         let (out, mut spans) = (&mut self.outbox, Vec::new());
         for forward in forwards {
-            if let Some(slot) = forward.placement.slot()
-                && let Some((spec, _, args)) = decode_queued_command(&forward.command, &mut spans)
+            if matches!(
+                forward.placement,
+                Placement::Slot(_) | Placement::SeveralSlots
+            ) && let Some((spec, _, args)) = decode_queued_command(&forward.command, &mut spans)
             {
-                let may_run_here = self.catalog.owned_slots().contains(slot);
                 out.tracking.on_forward(
                     &forward.caller,
                     (spec, args),
-                    may_run_here,
+                    self.catalog.owned_slots(),
                     &mut out.mailbox,
                 );
             }

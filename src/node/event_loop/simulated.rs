@@ -13,7 +13,9 @@ use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::slot_set::SlotSet;
-pub use crate::catalog::{Import, Move, MovePhase, SplitAttempt, SplitDecision};
+pub use crate::catalog::{
+    AttemptId, Catalog, Import, Move, MovePhase, SplitAttempt, SplitDecision,
+};
 use crate::client::Clients;
 use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID};
 use crate::command::mutation;
@@ -261,29 +263,26 @@ impl SimulatedNode {
     /// The state of slot moves in the catalog of the node's first shard: the slots that the group owns, its outgoing
     /// move and its import.
     pub fn move_state(&self) -> Option<(SlotSet, Option<Move>, Option<Import>)> {
-        self.engines.iter().find_map(|engine| {
-            let engine = engine.borrow();
-            let catalog = engine.shard.as_ref()?.catalog();
-            let (outgoing, import) = (catalog.outgoing_move(), catalog.import());
-            let slots = catalog.owned_slots().clone();
-            Some((slots, outgoing.cloned(), import.cloned()))
-        })
+        let catalog = self.catalog()?;
+        Some((
+            catalog.owned_slots().clone(),
+            catalog.outgoing_move().cloned(),
+            catalog.import().cloned(),
+        ))
     }
 
     /// The group's last moves that have ended.
     pub fn ended_moves(&self) -> Vec<Move> {
-        let moves = self.engines.iter().find_map(|engine| {
-            Some(
-                engine
-                    .borrow()
-                    .shard
-                    .as_ref()?
-                    .catalog()
-                    .ended_moves()
-                    .to_vec(),
-            )
-        });
-        moves.unwrap_or_default()
+        self.catalog()
+            .map(|catalog| catalog.ended_moves().to_vec())
+            .unwrap_or_default()
+    }
+
+    /// The catalog of the first shard.
+    pub fn catalog(&self) -> Option<std::sync::Arc<Catalog>> {
+        self.engines
+            .iter()
+            .find_map(|engine| Some(engine.borrow().shard.as_ref()?.catalog().clone()))
     }
 
     /// The fatal error of one of the node's cores, if any.

@@ -27,6 +27,9 @@ use crate::shard::ForwardedCommand;
 use super::Groups;
 use super::forwarder::{ForwardedCommandReply, GroupCall, PAUSED_QUEUE};
 
+const OVERTAKEN_ERROR: &str =
+    "TRYAGAIN the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
+
 type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
 impl Groups {
@@ -36,17 +39,28 @@ impl Groups {
         commands: Vec<ForwardedCommand>,
         is_overdue: bool,
     ) {
-        let now_ms = clock::monotonic_ms();
+        let (now_ms, mut transactions) = (clock::monotonic_ms(), Vec::new());
         for command in commands {
-            if command.placement == Placement::AllSlots {
-                self.start_fan_out(command, is_overdue);
-            } else {
-                let map = self.cluster.group_map.borrow();
-                self.forwarder
-                    .borrow_mut()
-                    .push(command, is_overdue, &map, now_ms);
+            match command.placement {
+                // A shard has declined it, so its connection may have other requests in flight.
+                placement
+                    if placement.needs_coordinator() && command.returned_by_group.is_some() =>
+                {
+                    self.forwarder
+                        .borrow_mut()
+                        .push_reply(ForwardedCommandReply::returned(command, OVERTAKEN_ERROR));
+                }
+                Placement::AllSlots => self.start_fan_out(command, is_overdue),
+                Placement::SeveralSlots => transactions.push(command),
+                _ => {
+                    let map = self.cluster.group_map.borrow();
+                    self.forwarder
+                        .borrow_mut()
+                        .push(command, is_overdue, &map, now_ms);
+                }
             }
         }
+        self.queue_transactions(transactions, is_overdue);
     }
 
     /// Whether the event loop has commands to forward, or replies to pass to clients.
@@ -131,12 +145,17 @@ impl Groups {
                     groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
                 }
             }
-            let map = groups.cluster.group_map.borrow();
-            groups
-                .forwarder
-                .borrow_mut()
-                .on_call_done(call.id, outcome, &map);
+            let backoff_ms = groups.forwarder.borrow_mut().on_call_done(
+                call.id,
+                outcome,
+                &groups.cluster.group_map.borrow(),
+            );
             groups.rpc().sequencer.parker().notify();
+            if let Some(backoff_ms) = backoff_ms {
+                rt::sleep(Duration::from_millis(backoff_ms)).await;
+                groups.forwarder.borrow_mut().end_lock_backoff(call.id);
+                groups.rpc().sequencer.parker().notify();
+            }
         });
     }
 

@@ -6,6 +6,9 @@
 //! A *call* is one RPC to a group's leader. It carries all queued commands, except those
 //! of client connections that have another call in flight for the same slots. So a connection's commands on a slot stay
 //! in order when a call is refused, or when a group split moves the slot, and a slow call holds up no other connection.
+//!
+//! A command that finds its slot locked is sent again after a backoff, which holds its connection like a call. No lock
+//! ends between two commands of a call, because the steps that unlock come first in it.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -16,20 +19,24 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
-    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, NO_QUORUM_MS_MIN, OVERDUE_BACKLOG_MS,
-    OVERDUE_FORWARD_TIMEOUT_MS,
+    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, LOCK_BACKOFF_DIVISOR, NO_QUORUM_MS_MIN,
+    OVERDUE_BACKLOG_MS, OVERDUE_FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
+use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY};
+use crate::command::mutation;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
-use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
+use crate::node::order::sender::{Call, CallItem, ConnectionId, ItemResult, Sender, connection};
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::{Caller, ForwardedCommand, Handback};
 
 const OVERTAKEN_ERROR: &str =
     "TRYAGAIN the command has not run: a split or move of its slot was aborted meanwhile";
+
+const LOCKED_ERROR: &str = "TRYAGAIN the command has not run: a transaction that waits for another group has locked its slot";
 
 /// Set in the id of the queue for a group's paused slots. No group id has this bit.
 pub const PAUSED_QUEUE: u16 = 1 << 15;
@@ -101,6 +108,8 @@ pub struct Forwarder {
     map_version: u64,
     sender: Sender<CallTarget, QueuedCommand>,
     next_sequence: u64,
+    /// The connections that wait for a lock in a group, each with the id of the call that has found it.
+    lock_backoffs: BTreeMap<(u16, ConnectionId), u64>,
     /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
     replies: Vec<ForwardedCommandReply>,
@@ -195,6 +204,20 @@ impl QueuedCommand {
         self.forwarded_command.placement == Placement::FirstGroup
     }
 
+    fn has_timed_out(&self, timeout: NoQuorumTimeout, now_ms: u64) -> bool {
+        match self.is_overdue {
+            true => now_ms > self.queued_ms + OVERDUE_FORWARD_TIMEOUT_MS,
+            false => now_ms > self.queued_ms + timeout.0,
+        }
+    }
+
+    /// Each retry of a write is logged, so a large one waits longer.
+    fn lock_backoff_ms(&self, now_ms: u64) -> u64 {
+        let waited_ms = now_ms.saturating_sub(self.queued_ms);
+        (waited_ms / LOCK_BACKOFF_DIVISOR).clamp(1, FORWARD_BACKOFF_MS_MAX)
+            + self.bytes() as u64 / FORWARD_BYTES_PER_MS
+    }
+
     fn into_refusal(self, queue: u16, map: &GroupMap) -> ForwardedCommandReply {
         let text = match queue & PAUSED_QUEUE {
             0 => format!(
@@ -227,10 +250,7 @@ impl GroupQueue {
         replies: &mut Vec<ForwardedCommandReply>,
     ) {
         let is_down = self.backoff_ms > 0 && (self.is_finding_leader || self.must_find_leader);
-        let is_due = |item: &QueuedCommand| match item.is_overdue {
-            true => now_ms > item.queued_ms + OVERDUE_FORWARD_TIMEOUT_MS,
-            false => now_ms > item.queued_ms + timeout.0,
-        };
+        let is_due = |item: &QueuedCommand| item.has_timed_out(timeout, now_ms);
         if !is_down || !self.items.iter().any(is_due) {
             return;
         }
@@ -256,8 +276,10 @@ impl Forwarder {
     ) {
         self.requeue_if_map_changed(map);
         self.next_sequence += 1;
+        let unlocks = mutation::parse_header(&forwarded_command.command)
+            .is_some_and(|header| header.id == FINISH_ID);
         let item = QueuedCommand {
-            sequence: self.next_sequence,
+            sequence: if unlocks { 0 } else { self.next_sequence },
             queued_ms: now_ms,
             is_overdue,
             forwarded_command,
@@ -268,7 +290,10 @@ impl Forwarder {
         {
             return self.replies.push(item.into_refusal(id, map));
         }
-        queue.items.push_back(item);
+        match unlocks {
+            true => queue.items.push_front(item),
+            false => queue.items.push_back(item),
+        }
         self.needs_poll = true;
     }
 
@@ -376,7 +401,11 @@ impl Forwarder {
             let ForwardedCommand {
                 caller, command, ..
             } = &item.forwarded_command;
-            if busy.iter().any(|call| call.has_connection(caller)) {
+            if busy.iter().any(|call| call.has_connection(caller))
+                || self
+                    .lock_backoffs
+                    .contains_key(&(group, connection(caller)))
+            {
                 held.push(item);
                 continue;
             }
@@ -435,12 +464,21 @@ impl Forwarder {
         self.sender.is_in_flight(id)
     }
 
-    /// Handles the outcome of a call, unless the call has already timed out.
-    pub fn on_call_done(&mut self, id: u64, outcome: Outcome<RemoteReplies>, map: &GroupMap) {
-        let (mut retries, mut has_timed_out) = (Vec::new(), false);
+    /// Handles the outcome of a call, unless the call has already timed out. If it has found locks, returns the delay in
+    /// ms after which [`Forwarder::end_lock_backoff`] must be called.
+    pub fn on_call_done(
+        &mut self,
+        id: u64,
+        outcome: Outcome<RemoteReplies>,
+        map: &GroupMap,
+    ) -> Option<u64> {
+        let (mut retries, mut locked, mut has_timed_out) = (Vec::new(), Vec::new(), false);
         let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
             let caller = item.forwarded_command.caller;
             match result {
+                ItemResult::Replied {
+                    replies: [reply], ..
+                } if reply == LOCKED_REPLY => locked.push(item),
                 ItemResult::Replied {
                     index,
                     replies: [reply],
@@ -461,9 +499,7 @@ impl Forwarder {
                 }
             }
         };
-        let Some((target, has_replied)) = self.sender.finish(id, outcome, on_command) else {
-            return;
-        };
+        let (target, has_replied) = self.sender.finish(id, outcome, on_command)?;
         let group = target.group;
         // If the group has declined a slot that the map still assigns to it, the map is outdated.
         let mut declined = retries.iter().map(|item| item.queue(map));
@@ -475,9 +511,40 @@ impl Forwarder {
             true => queue.backoff_ms = 0,
             false => queue.must_find_leader = true,
         }
+        let backoff_ms = self.start_lock_backoff((id, group), &mut locked);
+        retries.append(&mut locked);
         if !retries.is_empty() {
             self.requeue(retries, map);
         }
+        self.schedule_poll();
+        backoff_ms
+    }
+
+    /// Fails and removes the `locked` commands that have timed out, and holds the connections of the others.
+    fn start_lock_backoff(
+        &mut self,
+        (call, group): (u64, u16),
+        locked: &mut Vec<QueuedCommand>,
+    ) -> Option<u64> {
+        for item in locked.extract_if(.., |item| {
+            item.has_timed_out(self.timeout, self.last_tick_ms)
+        }) {
+            self.replies.push(ForwardedCommandReply {
+                has_timed_out: true,
+                ..item.into_error_reply(&LOCKED_ERROR)
+            });
+        }
+        let hold =
+            |item: &QueuedCommand| ((group, connection(&item.forwarded_command.caller)), call);
+        self.lock_backoffs.extend(locked.iter().map(hold));
+        locked
+            .iter()
+            .map(|item| item.lock_backoff_ms(self.last_tick_ms))
+            .min()
+    }
+
+    pub fn end_lock_backoff(&mut self, call: u64) {
+        self.lock_backoffs.retain(|_, found_by| *found_by != call);
         self.schedule_poll();
     }
 

@@ -148,6 +148,8 @@ impl Groups {
                 .collect(),
             is_bootstrapping: self.is_bootstrapping(),
             has_unowned_keys: catalog.has_unowned_keys(),
+            locked_slot_count: catalog.locked_slots().map_or(0, SlotSet::count),
+            decision_count: catalog.decisions().count(),
             owned_slots: Some(catalog.owned_slots().clone()),
             is_split_undecided: catalog.undecided_split().is_some()
                 || catalog.awaited_split().is_some(),

@@ -17,6 +17,7 @@
 //! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
 //! | `serve` | runs the commands that nodes of other groups forward to this group |
 //! | `fan_out`, `waits`, `parts` | run keyspace-wide and blocking commands as parts, under `keyspace-scope cluster` |
+//! | `transactions` | runs commands and transactions over several slots atomically, under the same setting |
 //! | `events` | brings other groups' key events to this node's blocked, tracking and subscribed clients |
 //! | `mirror` | copies the shared catalog from the first group, which owns slot 0 |
 //! | `usage` | tracks shard sizes, and client commands that a split would affect |
@@ -74,6 +75,7 @@ mod parts;
 mod serve;
 mod split;
 pub mod survey;
+mod transactions;
 mod unowned;
 pub mod usage;
 mod waits;
@@ -134,6 +136,7 @@ pub struct Groups {
     forwarder: RefCell<Forwarder>,
     pending_parts: parts::PendingParts,
     waits: waits::RemoteWaits,
+    transactions: transactions::Transactions,
     event_source: RefCell<events::Source>,
     event_listener: RefCell<events::Listener>,
     output: RefCell<Vec<GroupOutput>>,
@@ -186,6 +189,7 @@ impl Groups {
             forwarder: RefCell::default(),
             pending_parts: parts::PendingParts::default(),
             waits: waits::RemoteWaits::default(),
+            transactions: transactions::Transactions::default(),
             event_source: RefCell::default(),
             event_listener: RefCell::default(),
             output: RefCell::default(),
@@ -220,6 +224,11 @@ impl Groups {
         self.update_admission_gate();
     }
 
+    /// Like [`Groups::on_catalog_change`], if only locks and decisions have changed.
+    pub fn on_transactions_change(&self, catalog: Arc<Catalog>) {
+        self.catalog.replace(catalog);
+    }
+
     /// Holds this node's commands back from the log while its group has no slots, or may have been superseded by a
     /// forced recovery without this node.
     fn update_admission_gate(&self) {
@@ -248,6 +257,7 @@ impl Groups {
             .end_idle_streams(clock::monotonic_ms());
         if self.cluster.group_map.borrow().version() > 0 || self.catalog().is_partitioned() {
             self.expire_calls();
+            self.tick_transactions();
             self.run_split_maintenance();
         }
     }

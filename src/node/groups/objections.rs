@@ -9,6 +9,7 @@ use futures::future::join_all;
 
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::base::slot::Placement;
+use crate::command::cross_group::is_divisible;
 use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{by_name, is_keyspace_wide};
 use crate::node::cluster::rpc;
@@ -173,7 +174,10 @@ fn works_in_cluster_scope(kind: SplitImpact, name: &str) -> bool {
     let spec = by_name(name.as_bytes());
     match kind {
         SplitImpact::CrossSlot => {
-            spec.is_some_and(|spec| can_run_as_parts(spec, Placement::CrossSlot))
+            matches!(name, "exec" | "watch")
+                || spec.is_some_and(|spec| {
+                    is_divisible(spec) || can_run_as_parts(spec, Placement::CrossSlot)
+                })
         }
         SplitImpact::PerGroup => {
             matches!(

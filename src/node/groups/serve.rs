@@ -19,7 +19,10 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::error::Unavailable;
 use crate::base::limits::WAIT_LONG_POLL_MS;
-use crate::command::{EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation};
+use crate::command::cross_group::{MISROUTED_REPLY, carries_part};
+use crate::command::{
+    EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation, transaction_args,
+};
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
@@ -49,7 +52,10 @@ impl Groups {
         else {
             return Box::pin(ready(self.build_response(STATUS_REFUSED, 0, true, &[])));
         };
-        let request = self.check_admission(body.slice(3..));
+        let (commands, sender) = (body.slice(3..), id.map(|id| id.sender));
+        let request = self
+            .admit_locks(commands.clone(), sender)
+            .and_then(|request| self.check_admission(request));
         let Some(served) =
             request.and_then(|one| self.rpc().sequencer.submit_proxied_request(one, id))
         else {
@@ -65,9 +71,11 @@ impl Groups {
                 0 => 0,
                 _ => self.propagate_catalog().await,
             };
-            let parsed = decode_replies(replies.clone());
-            let has_moved =
-                parsed.is_some_and(|executed| executed.replies.iter().any(Bytes::is_empty));
+            let parsed = decode_replies(replies.clone()).unwrap_or_default().replies;
+            sender.inspect(|sender| self.update_lock_queue(&commands, *sender, &parsed));
+            let has_moved = parsed
+                .iter()
+                .any(|reply| reply.is_empty() || reply == MISROUTED_REPLY);
             self.build_response(OK, revision, has_moved, &replies)
         })
     }
@@ -158,13 +166,18 @@ fn oom_error(command: &[u8]) -> Option<String> {
         mutation::parse_args(command, header, &mut spans)?,
     );
     let error = Error::OUT_OF_MEMORY.0;
-    if spec.id != EXEC_ID {
+    if spec.id != EXEC_ID && !carries_part(spec.id) {
         return spec.flags.has(Flags::DENYOOM).then(|| error.to_string());
     }
     let mut needs_memory = |queued| {
         decode_queued_command(queued, &mut inner)
             .is_some_and(|(spec, ..)| spec.flags.has(Flags::DENYOOM))
     };
-    let needs_memory = args.iter_from(2).any(&mut needs_memory);
-    needs_memory.then(|| format!("EXECABORT Transaction discarded because of: {error}"))
+    let needs_memory = transaction_args(spec, args)?
+        .iter_from(2)
+        .any(&mut needs_memory);
+    needs_memory.then(|| match spec.id {
+        EXEC_ID => Error::OUT_OF_MEMORY.discarding_transaction().0.to_string(),
+        _ => error.to_string(),
+    })
 }

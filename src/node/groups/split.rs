@@ -81,6 +81,15 @@ impl Groups {
         // The digest comparison has committed entries in this term, so this node's catalog is now up to date.
         self.check_sole_slot_owner().await?;
         check_catalog_allows_split(&self.catalog(), Some(split_slot))?;
+        let drain = self
+            .drain_locks(
+                SlotRange {
+                    start: split_slot,
+                    ..SlotRange::ALL
+                }
+                .into(),
+            )
+            .await?;
         if self.catalog().has_seen_moves() {
             self.run_move_step("plan-split", &[&group, &split_slot])
                 .await?;
@@ -93,6 +102,7 @@ impl Groups {
         self.rpc().sequencer.reject_batches_from_nodes(&ids);
         let split = self.group().split(&ids, group, epoch).await;
         self.rpc().leaving_learners.take();
+        drop(drain);
         split?;
         if let Some(epoch) = epoch {
             self.wait_for_split_decision(SplitAttempt { group, epoch })

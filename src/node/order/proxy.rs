@@ -42,6 +42,8 @@ pub struct ProxyReplies {
     pub replies: Vec<Option<Bytes>>,
     /// The error for the commands without a reply.
     pub reason: Unavailable,
+    /// The batch's encoded writes, for retrying those that found a slot locked.
+    pub writes: Bytes,
 }
 
 /// A batch in a call. Its buffers are shared with the batch queue, where it stays until it has an outcome.
@@ -198,6 +200,7 @@ impl Proxy {
                     index,
                     replies: batch.assign_replies(replies),
                     reason: reason.clone(),
+                    writes: batch.writes,
                 };
                 output.push_outcome(Outgoing::RepliesFromLeader(batch.origin, replies.into()));
             }
@@ -245,7 +248,7 @@ pub(super) fn must_proxy(role: RaftRole, degraded: Option<&Unavailable>) -> bool
 }
 
 /// Iterates over the encoded commands of a batch in order, each with the client that sent it.
-fn commands_with_callers<'a>(
+pub fn commands_with_callers<'a>(
     mut writes: &'a [u8],
     local: &'a BatchOrigin,
 ) -> impl Iterator<Item = (&'a Caller, &'a [u8])> {

@@ -17,7 +17,8 @@
 //! | .. | the replies in the order of the commands, each preceded by its length (4 bytes) |
 //!
 //! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
-//! slot. A response that a replica has computed from the log (`outcomes`) omits the reads that were not logged.
+//! slot; `command::cross_group` has two more such replies. A response that a replica has computed from the log
+//! (`outcomes`) omits the reads that were not logged.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -143,6 +144,23 @@ impl<'a> RemoteRequest<'a> {
         self.encode(&mut bytes);
         bytes.into()
     }
+}
+
+/// The commands of an encoded request, in the order of their replies. Returns `None` if its header is truncated.
+pub fn commands_of_request(mut request: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    request.try_get_u8().ok()?;
+    let count = request.try_get_u32_le().ok()?;
+    let flags = request.split_off(..count as usize)?;
+    let length = request.try_get_u32_le().ok()? as usize;
+    let (mut writes, mut reads) = request.split_at_checked(length)?;
+    Some(flags.iter().map_while(move |flags| {
+        let section = if flags & COMMAND_FLAG_READ == 0 {
+            &mut writes
+        } else {
+            &mut reads
+        };
+        section.split_off(..mutation::parse_header(section)?.length)
+    }))
 }
 
 /// Copies an encoded request, clearing the flag bits in `cleared_flags`. For each write, `rewrite` appends its

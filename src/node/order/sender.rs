@@ -51,9 +51,9 @@ pub enum ItemResult<'a> {
 }
 
 /// Identifies a client connection by its core and its id on that core.
-pub(super) type ConnectionId = (usize, u64);
+pub type ConnectionId = (usize, u64);
 
-pub(super) fn connection(caller: &Caller) -> ConnectionId {
+pub fn connection(caller: &Caller) -> ConnectionId {
     (caller.origin(), caller.client)
 }
 

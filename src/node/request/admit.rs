@@ -265,7 +265,7 @@ impl Engine {
         }
         let leader = self.status.leader_address.as_ref()?;
         if spec.route == Route::Session
-            || (spec.route == Route::Read && self.can_read_locally(client))
+            || (spec.route == Route::Read && self.allows_local_reads(client))
         {
             return None;
         }
@@ -389,8 +389,9 @@ impl Engine {
     /// shard would then check the script's commands against ACL rules older than the users saved on disk.
     fn stale_script_error(&self, client: &Client, spec: &Spec) -> Option<Error> {
         let is_script = spec.group == Group::Scripting && spec.route == Route::Read;
-        let is_stale =
-            is_script && self.user_source.saved_users().is_some() && self.can_read_locally(client);
+        let is_stale = is_script
+            && self.user_source.saved_users().is_some()
+            && self.allows_local_reads(client);
         is_stale.then(|| self.loading_error(NO_DATA_YET))
     }
 

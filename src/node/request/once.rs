@@ -55,7 +55,7 @@ impl Engine {
         if let Some(error) = self.routing_error(client, target).filter(|_| !is_local) {
             return self.refuse(client, error);
         }
-        if self.must_wait_to_submit(client, target)
+        if self.must_wait_to_submit(client, target, durability)
             || spec.group == Group::Scripting
                 && !self.count_subscribers(client, id, Scripts::Single(spec, args))
         {
@@ -76,7 +76,6 @@ impl Engine {
             target,
             writes: true,
             durability,
-            name: spec.name,
         };
         self.send_transaction(client, id, submission);
         Flow::Continue

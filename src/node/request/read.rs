@@ -14,7 +14,7 @@ use crate::features::tracking::ClientRef;
 use crate::net::resp::{Args, CommandCost, Protocol, Reply};
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::RaftRole;
-use crate::shard::Caller;
+use crate::shard::{Caller, Shard};
 
 use super::dispatch::ShardTarget;
 
@@ -165,18 +165,33 @@ impl Engine {
     /// Whether this connection's reads may use the local state without a read index.
     #[inline]
     pub(in crate::node) fn can_read_locally(&self, client: &Client) -> bool {
+        self.allows_local_reads(client)
+            && (!self
+                .shard
+                .as_ref()
+                .is_some_and(Shard::may_have_locked_slots)
+                || self.consistency_of(client) == Consistency::Stale)
+    }
+
+    /// Like [`Engine::can_read_locally`], if no slot is locked.
+    #[inline]
+    pub(super) fn allows_local_reads(&self, client: &Client) -> bool {
         self.status.raft.role == RaftRole::Standalone || self.is_fresh_enough(client)
+    }
+
+    fn consistency_of(&self, client: &Client) -> Consistency {
+        client
+            .session
+            .consistency
+            .unwrap_or(self.default_guarantees.consistency)
     }
 
     #[cold]
     fn is_fresh_enough(&self, client: &Client) -> bool {
         let role = self.status.raft.role;
-        match client
-            .session
-            .consistency
-            .unwrap_or(self.default_guarantees.consistency)
-        {
+        match self.consistency_of(client) {
             Consistency::Stale => true,
+
             Consistency::Bounded(ms) => {
                 let fresh_ms = self.status.fresh_as_of_ms;
                 fresh_ms > 0 && clock::monotonic_ms().saturating_sub(fresh_ms) <= u64::from(ms)
@@ -248,6 +263,9 @@ impl Engine {
             true => client.reserve_ordered_reply(),
             false => client.reserve_immediate_read(),
         };
+        if after_batch {
+            client.forwarding.last_batched = (self.writes.batch_number(), seq);
+        }
         (self.ordered_read_caller(client, id, seq), after_batch)
     }
 

@@ -1,11 +1,12 @@
 //! Routes requests in a partitioned cluster, whose slots are divided among several Raft groups. A request for another
-//! group's slot is forwarded or redirected, and a cross-slot request is rejected. A cluster of one group runs
-//! cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
+//! group's slot is forwarded or redirected, and one over several slots is rejected unless it can be divided. A cluster
+//! of one group runs all cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
 use crate::base::config::Durability;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, encode_client_command};
+use crate::command::cross_group::key_slots;
 use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{
     CACHE_SCRIPT_ID, Flags, Group, Route, Sha, Spec, by_id, decode_queued_command,
@@ -28,7 +29,7 @@ impl Engine {
     ) -> Flow {
         let Request { spec, args, .. } = request;
         let target = placement_in_scope(spec, args, self.has_cluster_scope(client));
-        if self.has_commands_routed_by_old_slots(client) {
+        if self.could_overtake(client, target) {
             return Flow::Retry;
         }
         if self.outbox.routing.slots.is_some() {
@@ -39,9 +40,15 @@ impl Engine {
             if is_remote {
                 return self.route_to_other_group(client, request, target, durability);
             }
+            if self.must_wait_for_earlier_batch(client, (spec.writes(), durability)) {
+                return Flow::Retry;
+            }
         }
         let flow = self.route_in_local_group(client, request, durability);
-        if target.is_unroutable() && flow != Flow::Retry && !is_replicaof_command(spec) {
+        if target.in_scope(false).is_unroutable()
+            && flow != Flow::Retry
+            && !is_replicaof_command(spec)
+        {
             self.outbox.routing.record_cross_slot(spec.name);
         } else if matches!(target, Placement::Anywhere | Placement::AllSlots) && flow != Flow::Retry
         {
@@ -60,10 +67,10 @@ impl Engine {
         served.is_none_or(|served| target != Placement::FirstGroup && served.can_run(target))
     }
 
-    /// Whether a connection has commands in flight that were routed before the group's slots changed. They may still be
-    /// rerouted, and no later command may overtake them.
+    /// Whether a command for `target` must wait for its connection's commands in flight. Those may be rerouted if the
+    /// group's slots have changed since, and commands over several slots keep their order only among themselves.
     #[inline]
-    pub(super) fn has_commands_routed_by_old_slots(&self, client: &mut Client) -> bool {
+    pub(super) fn could_overtake(&self, client: &mut Client, target: Placement) -> bool {
         let slot_changes = self.outbox.routing.slot_change_count;
         if client.forwarding.slot_change_count_when_routed != slot_changes
             && (client.has_ordered_request_in_flight() || client.has_remote_request_in_flight())
@@ -71,13 +78,15 @@ impl Engine {
             return true;
         }
         client.forwarding.slot_change_count_when_routed = slot_changes;
-        false
+        client.forwarding.spans_slots &= client.has_ordered_request_in_flight();
+        client.forwarding.spans_slots && target != Placement::SeveralSlots
     }
 
     /// The error, such as `MOVED`, for a command that this group cannot run; `None` if the command should be forwarded.
     pub(super) fn routing_error(&self, client: &Client, target: Placement) -> Option<Error> {
         let Placement::Slot(slot) = target else {
             return target
+                .in_scope(self.has_cluster_scope(client))
                 .is_unroutable()
                 .then(|| placement_error(target, self.catalog.is_cluster_scope()));
         };
@@ -99,7 +108,9 @@ impl Engine {
         client.has_remote_request_in_flight()
             || !client.read_window.has_capacity()
             || client.forwarding.bytes > FORWARD_BYTES_PER_CLIENT_MAX
-            || runs_alone(target) && client.has_ordered_request_in_flight()
+            || (target.runs_alone()
+                || target == Placement::SeveralSlots && !client.forwarding.spans_slots)
+                && client.has_ordered_request_in_flight()
     }
 
     fn route_to_other_group(
@@ -178,15 +189,24 @@ impl Engine {
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();
-        if runs_alone(target)
+        if target.runs_alone()
             || self.has_cluster_scope(client)
             || !caller.cannot_be_forwarded(spec, args)
         {
-            if let (Placement::Slot(slot), true) = (
-                target,
-                spec.group == Group::Scripting || transaction_args(spec, args).is_some(),
-            ) {
-                self.send_scripts(client, caller, (spec, args), slot);
+            if spec.group == Group::Scripting || transaction_args(spec, args).is_some() {
+                match target {
+                    Placement::Slot(slot) => self.send_scripts(client, caller, (spec, args), slot),
+                    Placement::SeveralSlots if has_script(spec, args) => {
+                        for slot in self
+                            .outbox
+                            .routing
+                            .one_slot_per_group(key_slots(spec, args))
+                        {
+                            self.send_scripts(client, caller, (spec, args), slot);
+                        }
+                    }
+                    _ => {}
+                }
             }
             // Store no slot in a script's command header: the shards that the script needs are determined when it is
             // applied.
@@ -209,10 +229,11 @@ impl Engine {
             client.read_window.start();
         }
         // The connection accepts no further request until the reply arrives.
-        if runs_alone(target) || spec.blocks(args) {
+        if target.runs_alone() || spec.blocks(args) {
             client.start_blocking_command(0);
         }
         client.forwarding.bytes += command.len();
+        client.forwarding.spans_slots |= target == Placement::SeveralSlots;
         self.outbox.routing.forwards.push(ForwardedCommand {
             caller,
             placement: target,
@@ -223,7 +244,7 @@ impl Engine {
     }
 
     /// Remembers the script bodies sent with `EVAL`, so that an `EVALSHA` sent to this node works whichever group runs
-    /// it. If the command `is_remote`, they are also stored in the local group.
+    /// it. If the command `is_remote` or may have to wait for a lock, they are also stored in the local group.
     pub(super) fn remember_scripts(&mut self, spec: &Spec, args: Args<'_>, is_remote: bool) {
         for_each_script(spec, args, &mut |name, body| {
             if !matches!(name, "eval" | "eval_ro") {
@@ -232,7 +253,7 @@ impl Engine {
             let sha = Sha::from_body(body);
             let is_new = self.catalog.script(sha.as_bytes()).is_none()
                 && self.outbox.routing.remember_script(sha, body);
-            if is_new && is_remote && self.has_capacity() {
+            if is_new && (is_remote || self.outbox.routing.expects_locks) && self.has_capacity() {
                 self.writes
                     .push(internal_caller(self.core), false, |commands| {
                         mutation::write_slices(
@@ -288,9 +309,10 @@ impl Engine {
     }
 }
 
-/// Whether a command affects every group, so that no other request of its connection may be in flight with it.
-fn runs_alone(target: Placement) -> bool {
-    matches!(target, Placement::FirstGroup | Placement::AllSlots)
+fn has_script(spec: &Spec, args: Args<'_>) -> bool {
+    let mut has_script = false;
+    for_each_script(spec, args, &mut |_, _| has_script = true);
+    has_script
 }
 
 /// Calls `each` with the name and the first argument of a command that runs a script, or of each such command in a

@@ -165,8 +165,6 @@ pub(super) struct Submission<'a> {
     pub target: Placement,
     pub writes: bool,
     pub durability: Option<Durability>,
-    /// The client's command, under whose name a cross-slot request is counted.
-    pub name: &'static str,
 }
 
 /// Runs the command immediately, as outside a transaction.
@@ -229,7 +227,7 @@ impl Engine {
         transaction.is_pausable |= is_pausable;
         transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
         transaction.has_session_commands |= is_unlogged;
-        transaction.placement = transaction.placement.combine(target);
+        transaction.placement = transaction.placement.combine_independent(target);
         transaction.queued_commands.push_back(queued);
         self.outbox.routing.record_if_keyspace_wide(
             spec,
@@ -253,7 +251,11 @@ impl Engine {
         let target = self
             .placement_of_transaction(client)
             .combine(receipt.unwrap_or_default());
-        if self.must_wait_to_submit(client, target) {
+        if self.must_wait_to_submit(
+            client,
+            target,
+            options.durability.or(client.session.durability),
+        ) {
             return Flow::Retry;
         }
         let Some(mut transaction) = client.session.transaction.take() else {
@@ -320,12 +322,20 @@ impl Engine {
     }
 
     /// Whether a connection has to wait before it submits or forwards a transaction.
-    pub(super) fn must_wait_to_submit(&self, client: &mut Client, target: Placement) -> bool {
-        if client.has_remote_request_in_flight() || self.has_commands_routed_by_old_slots(client) {
+    pub(super) fn must_wait_to_submit(
+        &self,
+        client: &mut Client,
+        target: Placement,
+        durability: Option<Durability>,
+    ) -> bool {
+        if client.has_remote_request_in_flight() || self.could_overtake(client, target) {
             return true;
         }
         match self.runs_in_local_group(target) {
-            true => !self.has_capacity() && !self.has_only_unlogged_commands(client),
+            true => {
+                !self.has_capacity() && !self.has_only_unlogged_commands(client)
+                    || self.must_wait_for_earlier_batch(client, (true, durability))
+            }
             false => self.must_wait_to_forward(client, target),
         }
     }
@@ -335,7 +345,7 @@ impl Engine {
         let queued = client.session.transaction.as_ref().map(|one| one.placement);
         let watched = client.session.watched_keys.iter();
         let watched = watched.map(|one| Placement::Slot(slot_of(&one.key)));
-        watched.fold(queued.unwrap_or_default(), Placement::combine)
+        watched.fold(queued.unwrap_or_default(), Placement::combine_independent)
     }
 
     /// Why `EXEC` discards a transaction, if it does.
@@ -350,11 +360,7 @@ impl Engine {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Some(Error::from_static(text));
         }
-        let discarded = |Error(reason)| {
-            Error::new(format!(
-                "EXECABORT Transaction discarded because of: {reason}"
-            ))
-        };
+        let discarded = Error::discarding_transaction;
         if let Some(once) = options.once
             && let Err(error) = self.check_transaction_once(client, once, transaction)
         {
@@ -394,7 +400,6 @@ impl Engine {
             target,
             writes,
             durability: options.durability.or(client.session.durability),
-            name: "exec",
         };
         let consistency = client.session.consistency;
         client.session.consistency = options.consistency.or(consistency);
@@ -415,7 +420,6 @@ impl Engine {
             target,
             writes,
             durability,
-            name,
         } = submission;
         if self.outbox.routing.slots.is_some() {
             let is_local = self.runs_in_local_group(target);
@@ -429,8 +433,12 @@ impl Engine {
                 );
             }
         }
-        if target.is_unroutable() {
-            self.outbox.routing.record_cross_slot(name);
+        if target.in_scope(false).is_unroutable() {
+            self.outbox.routing.record_cross_slot(match target {
+                Placement::SeveralSlots => "exec",
+                _ if spec.id == ONCE_SPEC.id => "with-once",
+                _ => "cross-slot-in-multi",
+            });
         }
         let slot = mutation::NO_SINGLE_SLOT;
         match writes {
@@ -550,7 +558,7 @@ impl Engine {
             return self.refuse(client, too_large_error());
         }
         let slots = args.iter_from(1).map(|key| Placement::Slot(slot_of(key)));
-        let target = slots.fold(Placement::Anywhere, Placement::combine);
+        let target = slots.fold(Placement::Anywhere, Placement::combine_independent);
         let is_local = self.runs_in_local_group(target);
         if let Some(error) = self.routing_error(client, target).filter(|_| !is_local) {
             return self.refuse(client, error);
@@ -558,11 +566,12 @@ impl Engine {
         let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);
         if !has_capacity
             || client.has_remote_request_in_flight()
-            || self.has_commands_routed_by_old_slots(client)
+            || self.must_wait_for_earlier_batch(client, (false, None))
+            || self.could_overtake(client, Placement::Anywhere)
         {
             return Flow::Retry;
         }
-        if target.is_unroutable() {
+        if target == Placement::SeveralSlots && is_local {
             self.outbox.routing.record_cross_slot("watch");
         }
         client.session.watched_bytes += bytes;
@@ -581,7 +590,9 @@ impl Engine {
             let write = |out: &mut Vec<u8>| {
                 mutation::write_slices(out, KEY_VERSION_ID, slot_of(key), db, &[key])
             };
-            if is_local {
+            let placement = Placement::Slot(slot_of(key));
+            if self.runs_in_local_group(placement) {
+                client.forwarding.last_batched = (self.writes.batch_number(), seq);
                 self.writes.push_read(caller, after, write);
                 continue;
             }
@@ -589,7 +600,7 @@ impl Engine {
             write(&mut command);
             self.outbox.routing.forwards.push(ForwardedCommand {
                 caller,
-                placement: target,
+                placement,
                 command,
                 durability: Durability::Low,
                 returned_by_group: None,

@@ -104,7 +104,10 @@ impl Engine {
         args: Args<'_>,
         durability: Option<Durability>,
     ) -> Option<(Caller, bool)> {
-        if self.writes.would_overflow(args.wire_len()) {
+        // A request must join the batch that `must_wait_for_earlier_batch` has checked.
+        if self.writes.would_overflow(args.wire_len())
+            && !(self.outbox.routing.expects_locks && client.unanswered_batch().is_some())
+        {
             self.submit_batch();
         }
         let level = self.write_durability(command, durability);
@@ -117,6 +120,7 @@ impl Engine {
             true => client.reserve_reply_held_for_all_voters(),
             false => client.reserve_ordered_reply(),
         };
+        client.forwarding.last_batched = (client.last_write_batch, seq);
         let caller = Caller {
             is_read: false,
             is_ordered: true,
@@ -149,11 +153,34 @@ impl Engine {
     /// until every voter has it, or `None` if that is required but a voter is known to be unreachable.
     #[inline]
     pub(in crate::node) fn prepare_batch(&mut self, level: Durability) -> Option<bool> {
-        let needs_all_voters =
-            level == Durability::All && self.status.raft.role != RaftRole::Standalone;
+        let needs_all_voters = self.needs_all_voters(level);
         (needs_all_voters == self.writes.requires_all_voters()
             || self.start_batch(needs_all_voters))
         .then_some(needs_all_voters)
+    }
+
+    #[inline]
+    fn needs_all_voters(&self, level: Durability) -> bool {
+        level == Durability::All && self.status.raft.role != RaftRole::Standalone
+    }
+
+    /// Whether a request for the local group must wait for its connection's earlier ones. Where slots can be locked, a
+    /// connection has requests in one batch at a time: a lock could end between two, and the second would overtake the
+    /// commands that were declined in the first.
+    #[inline]
+    pub(super) fn must_wait_for_earlier_batch(
+        &self,
+        client: &Client,
+        (writes, durability): (bool, Option<Durability>),
+    ) -> bool {
+        self.outbox.routing.expects_locks
+            && client.unanswered_batch().is_some_and(|batch| {
+                batch != self.writes.batch_number()
+                    || self.writes.would_overflow(0)
+                    || writes
+                        && self.needs_all_voters(self.keyspace_write_durability(durability))
+                            != self.writes.requires_all_voters()
+            })
     }
 
     /// Starts a new batch, whose replies are held until every voter has it if `needs_all_voters` is set. Writes at

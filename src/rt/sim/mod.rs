@@ -124,6 +124,16 @@ pub enum Bug {
     SkipCoverageCheck,
     /// A node does not tell its clients that an event stream has started anew.
     IgnoreEventGaps,
+    /// A read runs on a slot that a transaction has locked.
+    ReadPastLock,
+    /// A read over several groups ignores that its keys have changed between its two rounds.
+    SkipReadValidation,
+    /// A participant drops a lock that has timed out, without asking the decider.
+    UnlockWithoutDecision,
+    /// The decider commits an attempt that it has aborted.
+    CommitAfterAbort,
+    /// The decider forgets a commit while a participant still holds its lock.
+    ForgetUnconfirmedCommits,
 }
 
 /// All state of one simulation.

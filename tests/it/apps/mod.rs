@@ -13,6 +13,8 @@ mod outage;
 use std::path::{Path, PathBuf};
 
 use crate::clients::{python, run_program, timed_command};
+use crate::groups::moves::move_slots;
+use crate::groups::{add_learners, await_groups, await_reply};
 use crate::kit::{ChildProgram, Cluster, Server, TcpProxy};
 
 /// The core counts at which a node has one shard and three shards.
@@ -190,4 +192,37 @@ fn all_applications_work_through_a_follower() {
     for script in ["bullmq_jobs.js", "two_clients.js"] {
         check_through_follower(&nodejs(), script);
     }
+}
+
+#[test]
+fn django_pipelines_celery_and_rq_run_through_splits_and_a_move() {
+    let mut cluster = Cluster::on_loopback(3, 1, &["--keyspace-scope", "cluster"]);
+    cluster.bootstrap(1);
+    let mut command = timed_command(&python());
+    command
+        .arg(script_path("partitioned.py"))
+        .arg(cluster.address(0));
+    cluster.set_namespace(0, &mut command);
+    let mut script = ChildProgram::start(command);
+    let mut exchange = |line, expected| {
+        script.send_line(line);
+        assert_eq!(script.read_line(), expected);
+    };
+    exchange("check", "all well");
+    for (node, slot) in [(1, 10922), (2, 5461)] {
+        add_learners(&mut cluster, node..node + 1);
+        await_reply(
+            &cluster,
+            0,
+            &format!("RAFT SPLIT {} SLOT {slot}", cluster.address(node)),
+            "OK",
+        );
+        await_groups(&cluster, node + 1);
+    }
+    exchange("check", "all well");
+    move_slots(&cluster, 0, "2000 8000 TO 10922");
+    exchange("check", "all well");
+    exchange("stop", "stopped");
+    let errors = cluster.connect(0).run("INFO errorstats").text();
+    assert!(!errors.contains("CROSSSLOT"), "{errors}");
 }

@@ -10,7 +10,7 @@
 //! - `move_clients`: blocked clients, `WATCH`, tracking, unconfirmed pops and backups across a move.
 //! - `scaling`: from one group to three and back, with `quorate rebalance` and `RAFT RETIRE`.
 //! - `commands`: what clients of a partitioned cluster see.
-//! - `scope`, `scope_blocking`, `scope_events`: `keyspace-scope cluster`.
+//! - `scope`, `scope_blocking`, `scope_events`, `scope_transactions`: `keyspace-scope cluster`.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
 //! - `outages`: commands for a group without a quorum.
@@ -32,6 +32,7 @@ mod scaling;
 mod scope;
 mod scope_blocking;
 mod scope_events;
+mod scope_transactions;
 mod split_checks;
 mod splits;
 mod unowned;
@@ -58,7 +59,7 @@ fn expect_replies(connection: &mut Connection, exchanges: &[(&str, &str)]) {
 }
 
 /// Starts `nodes` as learners of node 0's group.
-fn add_learners(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
+pub fn add_learners(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
     let first = cluster.address(0);
     for node in nodes.clone() {
         cluster.start(node, &["--join", &first, "--join-as", "learner"]);

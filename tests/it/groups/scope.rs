@@ -369,13 +369,29 @@ fn a_split_counts_only_the_commands_that_the_scope_does_not_keep_working() {
         refusal.contains("(keys) unless keyspace-scope is cluster"),
         "{refusal}"
     );
+    let refusal = refusal_after(&["MSET a 1 b 1", "MULTI", "COPY a b", "EXEC"]);
+    assert!(
+        refusal.contains("(mset) unless keyspace-scope is cluster")
+            && refusal.contains("(cross-slot-in-multi), and"),
+        "{refusal}"
+    );
     let refusal = refusal_after(&["CONFIG SET keyspace-scope cluster"]);
     assert!(
         refusal.contains("(all-keys-in-multi): add FORCE") && !refusal.contains("(keys"),
         "{refusal}"
     );
     assert_eq!(
-        refusal_after(&["CONFIG RESETSTAT", "FLUSHDB", "SCAN 0", "CLUSTER SLOTS"]),
+        refusal_after(&[
+            "CONFIG RESETSTAT",
+            "FLUSHDB",
+            "SCAN 0",
+            "CLUSTER SLOTS",
+            "MSETNX a 1 b 1",
+            "WATCH a b",
+            "MULTI",
+            "DEL a c",
+            "EXEC"
+        ]),
         "OK"
     );
 }

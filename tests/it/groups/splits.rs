@@ -294,7 +294,8 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     assert_eq!(counted, ["3", "script,exec,mset"]);
     let refusal = format_reply(&first.run(&split));
     assert!(
-        refusal.contains("(script, exec, mset): add FORCE"),
+        refusal.contains("(script), and")
+            && refusal.contains("(exec, mset) unless keyspace-scope is cluster: add FORCE"),
         "{refusal}"
     );
 

@@ -26,9 +26,6 @@ use crate::shard::ForwardedCommand;
 
 use super::{ForwardedCommandReply, Groups};
 
-const OVERTAKEN_ERROR: &str =
-    "TRYAGAIN the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
-
 /// One group's reply to a part.
 struct Part {
     covered: SlotSet,
@@ -199,13 +196,8 @@ fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<
 }
 
 impl Groups {
-    /// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight, unless a
-    /// shard has declined the command.
+    /// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight.
     pub(super) fn start_fan_out(self: &Rc<Self>, command: ForwardedCommand, is_overdue: bool) {
-        if command.returned_by_group.is_some() {
-            let reply = ForwardedCommandReply::returned(command, OVERTAKEN_ERROR);
-            return self.forwarder.borrow_mut().push_reply(reply);
-        }
         let mut fan_out = FanOut {
             durability: command.durability,
             is_overdue,

@@ -1,4 +1,4 @@
-//! The RPC `MoveSlots`, by which any node asks a group's leader for its part in a move.
+//! The RPC `MoveSlots`, by which any node asks a group's leader for its part in a move, or about a transaction.
 //!
 //! A request is the group (u16), then a command in the encoding of the log. Its id is that of an internal command to
 //! run, or [`LEADER_REQUEST_ID`]. A response is the length of the responder's group map (u32), that map, and a reply in
@@ -19,6 +19,7 @@ use crate::base::limits::{
 use crate::base::slot_owners::SlotOwners;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Import, Move, MovePhase};
+use crate::command::cross_group::{LIST_LOCKS_ID, RESOLVE_ID};
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
 use crate::command::{CACHE_SCRIPT_ID, mutation};
 use crate::net::resp::owned::Reply;
@@ -35,7 +36,7 @@ use super::{MoveResult, RETRY_INTERVAL};
 /// The id of a request that needs the leader's own knowledge. Its first argument says what is asked.
 const LEADER_REQUEST_ID: u16 = 0;
 
-pub(super) struct Request {
+pub(in crate::node::groups) struct Request {
     id: u16,
     arguments: Vec<Vec<u8>>,
 }
@@ -196,7 +197,7 @@ impl Groups {
     }
 
     /// Sends `request` once, and waits for the reply.
-    pub(super) async fn call_leader(
+    pub(in crate::node::groups) async fn call_leader(
         self: &Rc<Self>,
         group: u16,
         request: &Request,
@@ -265,7 +266,8 @@ impl Groups {
             TAKE_ID if self.rpc().sequencer.is_memory_full() => {
                 Box::pin(ready(invalid_request_error("the target is out of memory")))
             }
-            TAKE_ID | MOVE_STEP_ID | MOVE_STATE_ID | CACHE_SCRIPT_ID => {
+            TAKE_ID | MOVE_STEP_ID | MOVE_STATE_ID | CACHE_SCRIPT_ID | RESOLVE_ID
+            | LIST_LOCKS_ID => {
                 let submitted = self.submit_internal_command(id, &arguments);
                 Box::pin(async move { groups.await_internal_command(submitted).await })
             }
@@ -300,6 +302,7 @@ impl Groups {
     /// | `reports` | the group's last moves and its running one |
     /// | `weigh slots free` | the bytes in `slots`, or of all its data if they are below `free` |
     /// | `close` | null once the group refuses imports |
+    /// | `resolved id` | the reply to a transaction's part that this leader has run without the coordinator, or null |
     /// | `room` | the bytes that the group can add |
     /// | `begin id target slots`, `import source attempt slots` | as the step of `__move`, or the objection to it |
     async fn serve_leader_request(self: &Rc<Self>, words: &[String]) -> MoveResult<Reply> {
@@ -350,7 +353,12 @@ impl Groups {
                 let numbers = pairs.filter(|[_, bytes]| *bytes > 0).flatten();
                 Ok(Reply::Array(numbers.map(text_reply).collect()))
             }
+            ["resolved", id] => Ok(self
+                .serve_resolved_reply(id)
+                .await
+                .map_or(Reply::Nil, |reply| Reply::Bytes(reply.into()))),
             ["close"] => {
+                self.clean_up_decisions().await;
                 self.run_move_step("close", &[]).await?;
                 match self
                     .wait_until(GOSSIP_TIMEOUT_MS, || self.catalog.borrow().is_closed())
@@ -358,7 +366,7 @@ impl Groups {
                 {
                     true => Ok(Reply::Nil),
                     false => retryable_error(format!(
-                        "group {} has slots, or takes part in a move",
+                        "group {} has slots, or takes part in a move or a transaction",
                         self.group().id()
                     )),
                 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use futures::future::LocalBoxFuture;
 
 use crate::base::limits::{
-    FORWARD_BYTES_PER_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CATCH_UP_MS_TARGET, MOVE_CATCH_UP_PASSES_MAX,
-    MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS, MOVE_STEP_BYTES,
-    SOURCE_COMMAND_BYTES_MAX,
+    FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CATCH_UP_MS_TARGET,
+    MOVE_CATCH_UP_PASSES_MAX, MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS,
+    MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
 };
 use crate::catalog::{Import, Move, MovePhase};
 use crate::command::CACHE_SCRIPT_ID;
@@ -23,6 +23,7 @@ use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::MoveProgress;
 use crate::node::groups::Groups;
 use crate::node::groups::split::{invalid_request_error, retryable_error};
+use crate::node::groups::transactions::Drain;
 use crate::raft::MembershipChangeError;
 use crate::rt::{self, net};
 
@@ -279,13 +280,34 @@ impl Attempt<'_> {
         Ok(true)
     }
 
+    /// Waits until no transaction has locked any of the slots, and keeps the target up to date meanwhile.
+    async fn drain_locks(&mut self) -> Result<Drain, Interruption> {
+        loop {
+            match self.groups.drain_locks(self.outgoing.slots.clone()).await {
+                Err(MembershipChangeError::Timeout(reason)) => {
+                    self.groups.moves.last_failure.replace(Some(reason))
+                }
+                result => {
+                    self.groups.moves.last_failure.take();
+                    return Ok(result?);
+                }
+            };
+            self.groups.moves.progress.borrow_mut().1.is_waiting = true;
+            rt::sleep(Duration::from_millis(LOCK_TIMEOUT_MS)).await;
+            self.send_pass(None).await?;
+            self.await_acknowledgements(0, None).await?;
+        }
+    }
+
     /// Returns `None`, with the slots resumed, if the target is not ready within `limit`.
     async fn pause_and_decide(
         &mut self,
         limit: Duration,
     ) -> Result<Option<LoggedState>, Interruption> {
+        let drain = self.drain_locks().await?;
         let (groups, deadline) = (self.groups, Instant::now() + limit);
         let state = groups.run_move_step("pause", &[&self.id]).await?;
+        drop(drain);
         let paused = state
             .outgoing
             .filter(|one| one.attempt == self.id && one.phase == MovePhase::Paused);

@@ -29,7 +29,8 @@ use crate::raft::MembershipChangeError;
 use crate::rt;
 
 use super::{Groups, TaskLock};
-use calls::{LoggedState, Request};
+use calls::LoggedState;
+pub(super) use calls::Request;
 pub use command::MoveCommand;
 
 type MoveResult<T> = Result<T, MembershipChangeError>;

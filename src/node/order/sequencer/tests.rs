@@ -710,6 +710,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
         index: 1,
         replies: vec![Some(Bytes::from_static(b"+")), None, None, None],
         reason: Unavailable::Loading,
+        writes: Bytes::new(),
     };
     leader.on_proxied_batch_relayed(&local, &proxy_replies);
     let response = response.try_recv().unwrap().flatten().unwrap();

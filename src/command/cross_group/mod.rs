@@ -1,0 +1,118 @@
+//! Atomic commands and transactions over several Raft groups, under `keyspace-scope cluster`: two-phase commit, with the
+//! decision in the log of the last group. The client's node is the *coordinator* (`node/groups/transactions/`), and
+//! keeps nothing on disk. `division.rs` gives each group its *part*, and `steps.rs` applies these internal commands:
+//!
+//! | step | group | effect |
+//! |---|---|---|
+//! | `__prepare attempt part..` | each *participant*, in ascending order | locks the part's slots, and stores it |
+//! | `__decide attempt part..` | the last one, the *decider* | runs its part, and records the commit |
+//! | `__finish id is-commit` | each participant | runs or drops its part, and unlocks |
+//! | `__resolve attempt..` | the decider | records an abort for each attempt that it has not decided |
+//! | `__forget ids` | the decider | drops decisions |
+//! | `__collect is-first part..` | all, if nothing is written | a read: runs the part, and hashes its keys' versions |
+//!
+//! A part has the arguments of `__exec`. If a watched key has changed, the step replies with null and does nothing.
+//!
+//! Invariants
+//! - The first of `__decide` and `__resolve` in the decider's log is the decision. The transaction takes effect there.
+//! - No other command runs on a locked slot, except a read that may be stale (`shard/ownership.rs`). Nor does the slot
+//!   move.
+//! - A commit is forgotten only once no participant holds its lock. An abort is forgotten only by raising the epoch
+//!   that an attempt needs. So no clock affects an outcome.
+
+mod division;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
+use crate::catalog::version;
+use crate::net::resp::Args;
+
+use super::fan_out::{FLUSH_ID, is_part};
+use super::spec::{Flags, KeyScope, Keys, Route, Spec};
+use super::transaction::{EXEC_SPEC, for_each_db_key_without_catalog};
+
+pub use division::{Division, Part, is_divisible};
+pub(super) use steps::run_step;
+
+/// Replies `OK`.
+pub const PREPARE_ID: u16 = 750;
+/// Replies with the array of the part's replies. If the attempt is aborted, the reply is the epoch that the next needs.
+pub const DECIDE_ID: u16 = 751;
+/// Replies with the array of the part's replies, or with null if it does not run the part.
+pub const FINISH_ID: u16 = 752;
+/// Replies with a string of one byte for each attempt: 1 if it has committed, else 0.
+pub const RESOLVE_ID: u16 = 753;
+pub const FORGET_ID: u16 = 754;
+/// Replies with an array of the hash and, in the first round, the part's replies.
+pub const COLLECT_ID: u16 = 755;
+/// `__locks [slots]`: a read that returns the ids of the attempts that hold locks, as one string.
+pub const LIST_LOCKS_ID: u16 = 756;
+/// `__yield`: stands in for a `__prepare` that must let others go first, and replies with [`LOCKED_REPLY`].
+pub const YIELD_ID: u16 = 757;
+
+/// What another node gets for a command that has not run because a slot is locked. It is not RESP, so no script can
+/// return it.
+pub const LOCKED_REPLY: &[u8] = b"L";
+/// The same for a command over several slots, if the group does not serve them all.
+pub const MISROUTED_REPLY: &[u8] = b"M";
+
+/// A step that changes the catalog, and so needs all shards.
+const fn write_step(id: u16, name: &'static str, arity: i32) -> Spec {
+    Spec {
+        id,
+        name,
+        arity,
+        keys: Keys::Custom(|_, _| KeyScope::All),
+        version: version::THIRD,
+        summary: "A step of a transaction over several Raft groups. Internal.",
+        ..EXEC_SPEC
+    }
+}
+
+const fn read_step(id: u16, name: &'static str, arity: i32) -> Spec {
+    Spec {
+        keys: Keys::None,
+        flags: Flags::READONLY.or(Flags::NOSCRIPT),
+        route: Route::Read,
+        ..write_step(id, name, arity)
+    }
+}
+
+pub(super) const SPECS: &[Spec] = &[
+    write_step(PREPARE_ID, "__prepare", -3),
+    write_step(DECIDE_ID, "__decide", -3),
+    write_step(FINISH_ID, "__finish", 3),
+    write_step(RESOLVE_ID, "__resolve", -2),
+    write_step(FORGET_ID, "__forget", 2),
+    read_step(COLLECT_ID, "__collect", -3),
+    read_step(LIST_LOCKS_ID, "__locks", -1),
+    read_step(YIELD_ID, "__yield", 1),
+];
+
+#[inline]
+pub fn is_step(id: u16) -> bool {
+    (PREPARE_ID..=YIELD_ID).contains(&id)
+}
+
+#[inline]
+pub fn carries_part(id: u16) -> bool {
+    matches!(id, PREPARE_ID | DECIDE_ID | COLLECT_ID)
+}
+
+/// The slots of a command's keys, in ascending order.
+pub fn key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
+    let mut slots = Vec::new();
+    for_each_db_key_without_catalog(spec, 0, args, &mut |_, key| slots.push(slot_of(key)));
+    slots.sort_unstable();
+    slots.dedup();
+    slots
+}
+
+/// Whether a command that is routed by `slot` must wait while the slots `locked` are locked. Scans and counts need not.
+#[inline]
+pub fn waits_for_lock(spec: &Spec, slot: u16, locked: &SlotSet) -> bool {
+    spec.id == FLUSH_ID || locked.contains(slot) && !is_part(spec)
+}

@@ -1,0 +1,408 @@
+//! Runs one request over several slots.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::limits::{
+    FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS,
+    LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX,
+};
+use crate::catalog::Attempt;
+use crate::command::cross_group::{
+    COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, MISROUTED_REPLY, PREPARE_ID, Part,
+    key_slots,
+};
+use crate::command::{EXEC_ID, decode_queued_command, mutation};
+use crate::net::resp::{Error, Protocol, Token, is_null_reply, parse_int};
+use crate::node::groups::{ForwardedCommandReply, Groups};
+use crate::rt;
+use crate::shard::{Caller, ForwardedCommand};
+
+const TIMEOUT_ERROR: &str =
+    "TRYAGAIN the command has not run: its slots are contended or moving, or a group is slow";
+const REPLY_LOST_ERROR: &str =
+    "UNCERTAIN the command has committed, but one of its groups has not confirmed its part";
+
+/// Why an attempt has no result.
+enum Failure {
+    /// Nothing has run, and the next attempt may succeed.
+    Retry,
+    /// The client gets this reply: an error, or null for a condition that does not hold.
+    Reply(ForwardedCommandReply),
+}
+
+struct Coordinator<'g> {
+    groups: &'g Rc<Groups>,
+    caller: Caller,
+    durability: Durability,
+    /// See [`Forwarder::push`](crate::node::groups::Forwarder::push).
+    is_overdue: bool,
+    /// No further attempt begins after this time, on the monotonic clock.
+    deadline_ms: u64,
+    lock_timeout_ms: u64,
+    optimistic_read_count: usize,
+}
+
+impl Groups {
+    pub(super) async fn coordinate(
+        self: &Rc<Self>,
+        request: &ForwardedCommand,
+        is_overdue: bool,
+    ) -> ForwardedCommandReply {
+        let transfer_ms = request.command.len() as u64 / FORWARD_BYTES_PER_MS;
+        let coordinator = Coordinator {
+            groups: self,
+            caller: request.caller,
+            durability: request.durability,
+            is_overdue,
+            deadline_ms: clock::monotonic_ms()
+                + self.rpc().sequencer.no_quorum_timeout().0
+                + transfer_ms,
+            lock_timeout_ms: LOCK_TIMEOUT_MS + transfer_ms,
+            optimistic_read_count: 0,
+        };
+        ForwardedCommandReply {
+            caller: request.caller,
+            ..coordinator.run(&request.command).await
+        }
+    }
+}
+
+pub(super) fn encode_finish(attempt: &Attempt, is_commit: bool) -> Vec<u8> {
+    let mut command = Vec::new();
+    mutation::write_slices(
+        &mut command,
+        FINISH_ID,
+        mutation::NO_SINGLE_SLOT,
+        0,
+        &[&attempt.id, &[is_commit.into()]],
+    );
+    command
+}
+
+/// The encoded elements of a reply, if it is an array.
+pub(super) fn elements(mut reply: &[u8]) -> Option<&[u8]> {
+    matches!(Token::take(&mut reply)?, Token::Array(_)).then_some(reply)
+}
+
+/// Takes the integer at the start of encoded replies.
+fn take_int(replies: &mut &[u8]) -> Option<i64> {
+    match Token::take(replies)? {
+        Token::Int(digits) => parse_int(digits),
+        _ => None,
+    }
+}
+
+/// Passes the reply to a step on if that step has succeeded.
+fn check(reply: ForwardedCommandReply) -> Result<ForwardedCommandReply, Failure> {
+    match &reply.reply[..] {
+        MISROUTED_REPLY => Err(Failure::Retry),
+        bytes if bytes.starts_with(b"-") || is_null_reply(bytes) => Err(Failure::Reply(reply)),
+        _ => Ok(reply),
+    }
+}
+
+pub(super) fn is_uncertain(reply: &ForwardedCommandReply) -> bool {
+    reply.reply.starts_with(b"-UNCERTAIN ")
+}
+
+impl Coordinator<'_> {
+    async fn run(mut self, request: &[u8]) -> ForwardedCommandReply {
+        let mut spans = Vec::new();
+        let (spec, _, args) =
+            decode_queued_command(request, &mut spans).expect("an encoded command");
+        let mut slots = key_slots(spec, args);
+        if slots.is_empty() {
+            // The ACL has denied all queued commands at `EXEC`, so any group can reply.
+            slots.push(0);
+        }
+        let mut backoff_ms = 0;
+        loop {
+            match self.attempt(request, &slots).await {
+                Err(Failure::Reply(reply))
+                    if spec.id == EXEC_ID && reply.reply.starts_with(b"-OOM ") =>
+                {
+                    return self.error(&Error::OUT_OF_MEMORY.discarding_transaction().0);
+                }
+                Ok(reply) | Err(Failure::Reply(reply)) => return reply,
+                Err(Failure::Retry) if backoff_ms == 0 => {}
+                Err(Failure::Retry) if clock::monotonic_ms() > self.deadline_ms => {
+                    return self.error(TIMEOUT_ERROR);
+                }
+                Err(Failure::Retry) => rt::sleep(Duration::from_millis(backoff_ms)).await,
+            }
+            backoff_ms = (2 * backoff_ms).clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
+        }
+    }
+
+    fn error(&self, text: &str) -> ForwardedCommandReply {
+        ForwardedCommandReply::local_error(self.caller, &text)
+    }
+
+    fn send(
+        &self,
+        slot: u16,
+        command: Vec<u8>,
+        durability: Option<Durability>,
+    ) -> impl Future<Output = ForwardedCommandReply> + use<> {
+        self.groups.forward_part(
+            slot,
+            command,
+            durability,
+            self.caller.protocol,
+            self.is_overdue,
+        )
+    }
+
+    /// A step is always synced: a group that lost one would keep half of a transaction from running.
+    fn step_durability(&self) -> Option<Durability> {
+        Some(match self.caller.is_read {
+            true => Durability::High,
+            false => self.durability.max(Durability::High),
+        })
+    }
+
+    async fn attempt(
+        &mut self,
+        request: &[u8],
+        slots: &[u16],
+    ) -> Result<ForwardedCommandReply, Failure> {
+        let owner_of = |slot| self.groups.cluster.group_map.borrow().owner_of(slot);
+        let (first, last) = slots
+            .iter()
+            .map(|slot| owner_of(*slot))
+            .fold((u16::MAX, 0), |(first, last), group| {
+                (first.min(group), last.max(group))
+            });
+        if first == last {
+            let durability = (!self.caller.is_read).then_some(self.durability);
+            return check(self.send(slots[0], request.to_vec(), durability).await);
+        }
+        if request.len() > LOCKED_BYTES_MAX {
+            return Ok(self.error(&format!(
+                "ERR a request over several groups may take {} MiB at most",
+                LOCKED_BYTES_MAX >> 20
+            )));
+        }
+        let division = Division::new(request, &owner_of, last).expect("a divisible request");
+        while division.is_plain_read && self.optimistic_read_count < OPTIMISTIC_READS_MAX {
+            if let Some(reply) = self.read_optimistically(&division).await? {
+                return Ok(ForwardedCommandReply::new(self.caller, reply.into()));
+            }
+            self.optimistic_read_count += 1;
+        }
+        match self.commit(&division).await {
+            Err(Failure::Reply(reply))
+                if division.is_only_if_absent && is_null_reply(&reply.reply) =>
+            {
+                Ok(ForwardedCommandReply::new(
+                    self.caller,
+                    Bytes::from_static(b":0\r\n"),
+                ))
+            }
+            result => result,
+        }
+    }
+
+    /// Reads all parts, and then their versions again. If none has changed, the replies all held at any instant between
+    /// the two rounds. Otherwise returns `None`.
+    async fn read_optimistically(
+        &self,
+        division: &Division<'_>,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let collect = async |is_first: bool| -> Result<Vec<ForwardedCommandReply>, Failure> {
+            let send = |part: &Part| {
+                self.send(
+                    part.slots[0],
+                    division.encode_step(COLLECT_ID, &[is_first.into()], part),
+                    None,
+                )
+            };
+            join_all(division.parts.values().map(send))
+                .await
+                .into_iter()
+                .map(check)
+                .collect()
+        };
+        let (first, second) = (collect(true).await?, collect(false).await?);
+        let replies = first.iter().zip(&second).map(|(first, second)| {
+            let mut replies = elements(&first.reply)?;
+            let is_unchanged = take_int(&mut replies)? == take_int(&mut elements(&second.reply)?)?;
+            #[cfg(feature = "sim")]
+            let is_unchanged = is_unchanged || rt::sim::has_bug(rt::sim::Bug::SkipReadValidation);
+            is_unchanged.then_some(replies)
+        });
+        let replies: Option<Vec<&[u8]>> = replies.collect();
+        Ok(replies.and_then(|replies| division.combine(replies.into_iter())))
+    }
+
+    /// A group whose split may still be aborted is not up: as a decider, it would leave locks that nobody can resolve.
+    fn is_up(&self, group: u16) -> bool {
+        self.groups.leader_of(group).is_some()
+            && self
+                .groups
+                .cluster
+                .group_map
+                .borrow()
+                .epoch(group)
+                .is_some()
+    }
+
+    /// Waits for the owner of `slot`, which is `group` unless the map is outdated.
+    async fn await_group(&self, group: u16, slot: u16) -> Result<(), Failure> {
+        let mut probe = Vec::new();
+        mutation::write_slices(&mut probe, LIST_LOCKS_ID, mutation::NO_SINGLE_SLOT, 0, &[]);
+        check(self.send(slot, probe, None).await)?;
+        if !self.is_up(group) {
+            self.groups.poll_group(group, true).await;
+        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, division: &Division<'_>) -> Result<ForwardedCommandReply, Failure> {
+        let (mut participants, mut parts): (Vec<u16>, Vec<&Part>) = division.parts.iter().unzip();
+        let (decider, last_part) = participants.pop().zip(parts.pop()).expect("several parts");
+        let state = &self.groups.transactions;
+        let turn = state
+            .turns
+            .wait(parts.iter().flat_map(|part| &part.slots).copied().collect())
+            .await;
+        if clock::monotonic_ms() > self.deadline_ms {
+            return Ok(self.error(TIMEOUT_ERROR));
+        }
+        // Nothing is locked for a group that is known to be down.
+        if let Some((group, part)) = division
+            .parts
+            .iter()
+            .find(|(group, _)| !self.is_up(**group))
+        {
+            drop(turn);
+            self.await_group(*group, part.slots[0]).await?;
+            return Err(Failure::Retry);
+        }
+        let attempt = Attempt {
+            id: rand::random(),
+            epoch: state.epoch.get(),
+            timeout_ms: self.lock_timeout_ms,
+            is_resp3: self.caller.protocol == Protocol::Resp3,
+            is_only_if_absent: division.is_only_if_absent,
+            participants,
+            decider,
+        };
+        self.prepare(division, &attempt, &parts).await?;
+        rt::failpoint("transaction-prepared");
+        let step = division.encode_step(DECIDE_ID, &attempt.to_bytes(), last_part);
+        let decided = self
+            .send(last_part.slots[0], step, self.step_durability())
+            .await;
+        if is_uncertain(&decided) {
+            // The participants will ask the decider.
+            return Err(Failure::Reply(decided));
+        }
+        if elements(&decided.reply).is_none() {
+            self.finish_in_background(&attempt, &parts, false);
+            let epoch = take_int(&mut &check(decided)?.reply[..]).unwrap_or(0) as u64;
+            state.epoch.set(state.epoch.get().max(epoch));
+            if epoch <= attempt.epoch {
+                self.lock_timeout_ms *= 2;
+            }
+            return Err(Failure::Retry);
+        }
+        rt::failpoint("transaction-decided");
+        self.is_overdue = false;
+        let finish = |part: &&Part| {
+            self.send(
+                part.slots[0],
+                encode_finish(&attempt, true),
+                self.step_durability(),
+            )
+        };
+        let finished = join_all(parts.iter().map(finish));
+        // The next transaction's steps queue behind these.
+        drop(turn);
+        let mut replies = finished.await;
+        replies.push(decided);
+        let reply = self.combine(division, &attempt, replies).await;
+        if reply.is_local_error {
+            // At durability `all`, one missing voter is enough for a refusal.
+            self.finish_in_background(&attempt, &parts, true);
+        }
+        Ok(reply)
+    }
+
+    /// Locks the participants' slots in the order of the groups, which excludes deadlock. Unlocks them on a failure.
+    async fn prepare(
+        &self,
+        division: &Division<'_>,
+        attempt: &Attempt,
+        parts: &[&Part],
+    ) -> Result<(), Failure> {
+        for (index, part) in parts.iter().enumerate() {
+            let step = division.encode_step(PREPARE_ID, &attempt.to_bytes(), part);
+            let reply = self.send(part.slots[0], step, self.step_durability()).await;
+            if is_uncertain(&reply) {
+                self.finish_in_background(attempt, &parts[..=index], false);
+                let group = attempt.participants[index];
+                return Err(match reply.has_timed_out {
+                    true => Failure::Reply(ForwardedCommandReply {
+                        has_timed_out: true,
+                        ..self.error(&format!("CLUSTERDOWN group {group} does not respond"))
+                    }),
+                    false => Failure::Retry,
+                });
+            }
+            check(reply)
+                .inspect_err(|_| self.finish_in_background(attempt, &parts[..index], false))?;
+        }
+        Ok(())
+    }
+
+    /// If this fails, the participants' leaders end the locks.
+    fn finish_in_background(&self, attempt: &Attempt, parts: &[&Part], is_commit: bool) {
+        for part in parts {
+            drop(self.send(
+                part.slots[0],
+                encode_finish(attempt, is_commit),
+                Some(Durability::High),
+            ));
+        }
+    }
+
+    /// Builds the reply to a committed transaction from those to `__finish` and, last, to `__decide`.
+    async fn combine(
+        &self,
+        division: &Division<'_>,
+        attempt: &Attempt,
+        mut replies: Vec<ForwardedCommandReply>,
+    ) -> ForwardedCommandReply {
+        for (group, reply) in attempt.participants.iter().zip(&mut replies) {
+            if is_null_reply(&reply.reply) {
+                reply.reply = self
+                    .groups
+                    .fetch_resolved_reply(*group, &attempt.id)
+                    .await
+                    .unwrap_or_default();
+            }
+        }
+        let arrays: Option<Vec<&[u8]>> =
+            replies.iter().map(|reply| elements(&reply.reply)).collect();
+        match arrays.and_then(|arrays| division.combine(arrays.into_iter())) {
+            Some(combined) => ForwardedCommandReply {
+                fan_out_write_positions: replies
+                    .iter()
+                    .filter_map(|reply| reply.write_position)
+                    .collect(),
+                ..ForwardedCommandReply::new(self.caller, combined.into())
+            },
+            None => ForwardedCommandReply {
+                has_timed_out: replies.iter().any(|reply| reply.has_timed_out),
+                ..self.error(REPLY_LOST_ERROR)
+            },
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! A leader's queue of the requests that wait for locked slots. Their senders poll, and a contended slot is hardly ever
+//! free. So the leader remembers what it has declined, and admits no new lock that would overtake it.
+//!
+//! A split or a move *drains* its slots in the same way. The queue is in memory only: a `__prepare` travels in a call
+//! with an id, which only the leader that admitted it can log.
+
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+
+use crate::base::clock;
+use crate::base::limits::{
+    FORWARD_BYTES_PER_MS, LOCK_DRAIN_MS, LOCK_WAITER_IDLE_MS, LOCK_WAITERS_MAX,
+};
+use crate::base::slot::SLOTS;
+use crate::base::slot_set::SlotSet;
+use crate::command::cross_group::{
+    FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, PREPARE_ID, YIELD_ID, key_slots,
+};
+use crate::command::fan_out::FLUSH_ID;
+use crate::command::{decode_queued_command, mutation};
+use crate::net::resp::owned::Reply;
+use crate::node::groups::split::retryable_error;
+use crate::node::groups::{CONDITION_POLL_INTERVAL, Groups};
+use crate::node::order::remote::{commands_of_request, rewrite_request};
+use crate::raft::MembershipChangeError;
+use crate::rt;
+
+const LOCKED_REASON: &str =
+    "a transaction that waits for another group has locked some of the slots";
+
+/// Identifies a request across its retries.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct WaiterKey {
+    sender: u64,
+    is_prepare: bool,
+    slots: Vec<u16>,
+}
+
+struct Waiter {
+    /// Its place in the queue.
+    ticket: u64,
+    /// When its retry is expected: a large command has a longer backoff, and takes time to arrive.
+    due_ms: u64,
+}
+
+#[derive(Default)]
+pub struct LockQueue {
+    waiters: BTreeMap<WaiterKey, Waiter>,
+    last_ticket: u64,
+    drains: Vec<Weak<SlotSet>>,
+    /// The slots of the locks that have timed out. A request for one holds up nobody, or an outage would spread.
+    overdue_slots: Option<SlotSet>,
+    has_admitted_prepare: bool,
+}
+
+/// No lock on its slots is admitted while this exists.
+pub struct Drain {
+    _slots: Rc<SlotSet>,
+}
+
+impl WaiterKey {
+    fn new(sender: u64, command: &[u8]) -> Option<WaiterKey> {
+        let mut spans = Vec::new();
+        let (spec, _, args) = decode_queued_command(command, &mut spans)?;
+        let slots = match spec.id {
+            FLUSH_ID => (0..SLOTS as u16).collect(),
+            _ => key_slots(spec, args),
+        };
+        Some(WaiterKey {
+            sender,
+            is_prepare: spec.id == PREPARE_ID,
+            slots,
+        })
+    }
+
+    fn overlaps(&self, slots: &SlotSet) -> bool {
+        self.slots.iter().any(|slot| slots.contains(*slot))
+    }
+}
+
+impl LockQueue {
+    pub fn tick(&mut self, overdue_slots: Option<SlotSet>, now_ms: u64) {
+        self.overdue_slots = overdue_slots;
+        self.waiters
+            .retain(|_, waiter| now_ms <= waiter.due_ms + LOCK_WAITER_IDLE_MS);
+        self.drains.retain(|drain| drain.strong_count() > 0);
+    }
+
+    fn must_yield(&self, prepare: &WaiterKey) -> bool {
+        let ticket = self
+            .waiters
+            .get(prepare)
+            .map_or(u64::MAX, |waiter| waiter.ticket);
+        let slots = SlotSet::from_slots(prepare.slots.iter().copied());
+        self.drains
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|drained| drained.overlaps(&slots))
+            || self
+                .waiters
+                .iter()
+                .any(|(key, waiter)| waiter.ticket < ticket && key.overlaps(&slots))
+    }
+
+    fn record(&mut self, key: WaiterKey, is_declined: bool, due_ms: u64) {
+        if !is_declined
+            || self
+                .overdue_slots
+                .as_ref()
+                .is_some_and(|overdue| key.overlaps(overdue))
+        {
+            self.waiters.remove(&key);
+        } else if let Some(waiter) = self.waiters.get_mut(&key) {
+            waiter.due_ms = due_ms;
+        } else if self.waiters.len() < LOCK_WAITERS_MAX {
+            self.last_ticket += 1;
+            self.waiters.insert(
+                key,
+                Waiter {
+                    ticket: self.last_ticket,
+                    due_ms,
+                },
+            );
+        }
+    }
+}
+
+fn is_prepare(command: &[u8]) -> bool {
+    mutation::parse_header(command).is_some_and(|header| header.id == PREPARE_ID)
+}
+
+impl Groups {
+    /// Replaces each `__prepare` in a call of `sender` that must wait. Returns `None` if the request is malformed, or
+    /// has a `__prepare` but no sender.
+    pub(in crate::node::groups) fn admit_locks(
+        &self,
+        request: Bytes,
+        sender: Option<u64>,
+    ) -> Option<Bytes> {
+        if !commands_of_request(&request)?.any(is_prepare) {
+            return Some(request);
+        }
+        let (sender, mut queue) = (sender?, self.transactions.lock_queue.borrow_mut());
+        queue.has_admitted_prepare = true;
+        if queue.waiters.is_empty() && queue.drains.is_empty() {
+            return Some(request);
+        }
+        rewrite_request(&request, 0, |command, out| {
+            match is_prepare(command)
+                && WaiterKey::new(sender, command).is_some_and(|key| queue.must_yield(&key))
+            {
+                true => mutation::write_slices(out, YIELD_ID, mutation::NO_SINGLE_SLOT, 0, &[]),
+                false => out.extend_from_slice(command),
+            }
+        })
+    }
+
+    /// Queues the commands of a call that were declined for a lock, and dequeues the others.
+    pub(in crate::node::groups) fn update_lock_queue(
+        &self,
+        request: &[u8],
+        sender: u64,
+        replies: &[Bytes],
+    ) {
+        let mut queue = self.transactions.lock_queue.borrow_mut();
+        let has_waiters = queue.waiters.keys().any(|key| key.sender == sender);
+        if !has_waiters && !replies.iter().any(|reply| reply == LOCKED_REPLY) {
+            return;
+        }
+        let now_ms = clock::monotonic_ms();
+        for (command, reply) in commands_of_request(request)
+            .into_iter()
+            .flatten()
+            .zip(replies)
+        {
+            if let Some(key) = WaiterKey::new(sender, command) {
+                queue.record(
+                    key,
+                    reply == LOCKED_REPLY,
+                    now_ms + 2 * command.len() as u64 / FORWARD_BYTES_PER_MS,
+                );
+            }
+        }
+    }
+
+    /// Waits until none of `slots` is locked. They stay so while the result lives and this node leads in this term, in
+    /// which it must already have applied an entry.
+    ///
+    /// # Errors
+    /// A lock does not end in time, or this node no longer leads.
+    pub(in crate::node::groups) async fn drain_locks(
+        &self,
+        slots: SlotSet,
+    ) -> Result<Drain, MembershipChangeError> {
+        let (slots, queue) = (Rc::new(slots), &self.transactions.lock_queue);
+        if queue
+            .borrow()
+            .overdue_slots
+            .as_ref()
+            .is_some_and(|overdue| overdue.overlaps(&slots))
+        {
+            return retryable_error(LOCKED_REASON);
+        }
+        queue.borrow_mut().drains.push(Rc::downgrade(&slots));
+        if !queue.borrow().has_admitted_prepare && self.catalog().locked_slots().is_none() {
+            return Ok(Drain { _slots: slots });
+        }
+        // This empty write follows every `__prepare` that was admitted before.
+        self.run_internal_command(FORGET_ID, &[b""]).await?;
+        let (deadline_ms, wanted) = (clock::monotonic_ms() + LOCK_DRAIN_MS, slots.to_string());
+        while self
+            .run_internal_command(LIST_LOCKS_ID, &[wanted.as_bytes()])
+            .await?
+            != Reply::Bytes(Default::default())
+        {
+            if clock::monotonic_ms() > deadline_ms {
+                return retryable_error(LOCKED_REASON);
+            }
+            rt::sleep(CONDITION_POLL_INTERVAL).await;
+        }
+        Ok(Drain { _slots: slots })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prepare(sender: u64, slots: &[u16]) -> WaiterKey {
+        WaiterKey {
+            sender,
+            is_prepare: true,
+            slots: slots.to_vec(),
+        }
+    }
+
+    #[test]
+    fn a_lock_yields_to_earlier_waiters_until_they_run_or_stop_polling() {
+        let mut queue = LockQueue::default();
+        queue.record(prepare(1, &[5, 6]), true, 0);
+        queue.record(prepare(2, &[6]), true, 0);
+        queue.record(prepare(1, &[5, 6]), true, 1);
+        let yields = |queue: &LockQueue| {
+            [
+                prepare(1, &[5, 6]),
+                prepare(2, &[6]),
+                prepare(3, &[6]),
+                prepare(3, &[7]),
+            ]
+            .map(|key| queue.must_yield(&key))
+        };
+        assert_eq!(yields(&queue), [false, true, true, false]);
+        queue.record(prepare(1, &[5, 6]), false, 2);
+        assert_eq!(yields(&queue), [true, false, true, false]);
+        queue.tick(None, LOCK_WAITER_IDLE_MS + 1);
+        assert_eq!(yields(&queue), [false; 4]);
+    }
+
+    #[test]
+    fn a_waiter_for_an_overdue_lock_reserves_none_of_its_other_slots() {
+        let mut queue = LockQueue::default();
+        queue.record(prepare(1, &[5, 6]), true, 0);
+        queue.tick(Some(SlotSet::from_slots([5])), 0);
+        queue.record(prepare(1, &[5, 6]), true, 1);
+        assert!(!queue.must_yield(&prepare(2, &[6])));
+    }
+}

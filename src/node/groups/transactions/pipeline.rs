@@ -1,0 +1,162 @@
+//! Runs each connection's requests over several slots in order. Consecutive commands of one kind run as one transaction,
+//! so that a pipeline shares its commits.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use crate::base::limits::{MERGED_ARGUMENTS_MAX, MERGED_BYTES_MAX};
+use crate::command::mutation::{self, MutationHeader};
+use crate::command::{EXEC_ID, MultiShardKind, by_id};
+use crate::net::resp::reply_len;
+use crate::node::groups::{ForwardedCommandReply, Groups};
+use crate::node::order::sender::{ConnectionId, connection};
+use crate::rt;
+use crate::shard::ForwardedCommand;
+
+use super::coordinator::{elements, is_uncertain};
+
+/// The connections that have a task.
+pub type Pipelines = BTreeMap<ConnectionId, Pipeline>;
+
+#[derive(Default)]
+pub struct Pipeline {
+    requests: VecDeque<ForwardedCommand>,
+    /// How many of the first requests have waited behind one that timed out.
+    overdue_count: usize,
+}
+
+fn header_of(request: &ForwardedCommand) -> MutationHeader {
+    mutation::parse_header(&request.command).expect("an encoded command")
+}
+
+impl Pipeline {
+    /// Takes the first request and those that can run with it, and says whether they are overdue.
+    fn take_run(&mut self) -> Option<(Vec<ForwardedCommand>, bool)> {
+        let kind = |one: &ForwardedCommand| {
+            let header = header_of(one);
+            (
+                header.id,
+                header.is_no_touch(),
+                one.durability,
+                one.caller.protocol,
+            )
+        };
+        let (first, mut arguments, mut bytes) = (kind(self.requests.front()?), 0, 0);
+        let can_merge =
+            by_id(first.0).is_some_and(|spec| MultiShardKind::for_command(spec.name).is_some());
+        let fits = |one: &&ForwardedCommand| {
+            arguments += header_of(one).argument_count as usize;
+            bytes += one.command.len();
+            can_merge
+                && kind(one) == first
+                && arguments <= MERGED_ARGUMENTS_MAX
+                && bytes <= MERGED_BYTES_MAX
+        };
+        let (count, is_overdue) = (
+            self.requests.iter().take_while(fits).count().max(1),
+            self.overdue_count > 0,
+        );
+        self.overdue_count = self.overdue_count.saturating_sub(count);
+        Some((self.requests.drain(..count).collect(), is_overdue))
+    }
+}
+
+fn merge(run: &[ForwardedCommand]) -> ForwardedCommand {
+    let (commands, mut command) = (run.iter().map(|one| &one.command[..]), Vec::new());
+    let arguments = Vec::from_iter([&[][..]].into_iter().chain(commands));
+    mutation::write_slices(
+        &mut command,
+        EXEC_ID,
+        mutation::NO_SINGLE_SLOT,
+        0,
+        &arguments,
+    );
+    if header_of(&run[0]).is_no_touch() {
+        mutation::set_no_touch(&mut command);
+    }
+    ForwardedCommand { command, ..run[0] }
+}
+
+/// Divides the reply to a merged run. Returns `None` for an error after which each command may try on its own.
+fn unmerge(
+    run: &[ForwardedCommand],
+    merged: &ForwardedCommandReply,
+) -> Option<Vec<ForwardedCommandReply>> {
+    let mut replies = elements(&merged.reply);
+    if replies.is_none() && (run[0].caller.is_read || !is_uncertain(merged)) {
+        return None;
+    }
+    let divide = |request: &ForwardedCommand| {
+        let own = replies.as_mut().map(|rest| {
+            reply_len(rest)
+                .and_then(|length| rest.split_off(..length))
+                .expect("a reply for each command")
+        });
+        ForwardedCommandReply {
+            caller: request.caller,
+            reply: own.map_or_else(|| merged.reply.clone(), |own| merged.reply.slice_ref(own)),
+            fan_out_write_positions: merged.fan_out_write_positions.clone(),
+            returned_command: None,
+            ..*merged
+        }
+    };
+    Some(run.iter().map(divide).collect())
+}
+
+impl Groups {
+    /// Queues requests whose placement is `SeveralSlots`. Their connections have no other kind of request in flight.
+    pub(in crate::node::groups) fn queue_transactions(
+        self: &Rc<Self>,
+        requests: Vec<ForwardedCommand>,
+        is_overdue: bool,
+    ) {
+        let mut started = Vec::new();
+        for request in requests {
+            let (id, mut pipelines) = (
+                connection(&request.caller),
+                self.transactions.pipelines.borrow_mut(),
+            );
+            started.extend((!pipelines.contains_key(&id)).then_some(id));
+            let pipeline = pipelines.entry(id).or_default();
+            pipeline.requests.push_back(request);
+            if is_overdue {
+                pipeline.overdue_count = pipeline.requests.len();
+            }
+        }
+        for id in started {
+            rt::spawn(self.clone().run_pipeline(id));
+        }
+    }
+
+    async fn run_pipeline(self: Rc<Self>, id: ConnectionId) {
+        let pipelines = &self.transactions.pipelines;
+        let take_run = || pipelines.borrow_mut().get_mut(&id)?.take_run();
+        let send = |reply: ForwardedCommandReply| {
+            if let Some(pipeline) = pipelines
+                .borrow_mut()
+                .get_mut(&id)
+                .filter(|_| reply.has_timed_out)
+            {
+                pipeline.overdue_count = pipeline.requests.len();
+            }
+            self.forwarder.borrow_mut().push_reply(reply);
+            self.rpc().sequencer.parker().notify();
+        };
+        while let Some((run, mut is_overdue)) = take_run() {
+            if run.len() > 1 {
+                let merged = self.coordinate(&merge(&run), is_overdue).await;
+                if let Some(replies) = unmerge(&run, &merged) {
+                    replies.into_iter().for_each(send);
+                    continue;
+                }
+                is_overdue |= merged.has_timed_out;
+            }
+            for request in &run {
+                let reply = self.coordinate(request, is_overdue).await;
+                is_overdue |= reply.has_timed_out;
+                send(reply);
+            }
+        }
+        pipelines.borrow_mut().remove(&id);
+    }
+}

@@ -1,0 +1,273 @@
+//! A leader's background work for transactions over several groups. It follows from the catalog alone, so a new leader
+//! resumes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, Shared, join_all};
+
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::limits::{
+    ABORT_RETENTION_MS, DECISION_CLEANUP_COUNT, DECISION_CLEANUP_MS, LOCK_WARNING_MS,
+    RESOLVED_REPLY_RETENTION_MS,
+};
+use crate::base::slot_set::SlotSet;
+use crate::catalog::{Attempt, AttemptId, Decision};
+use crate::command::cross_group::{FORGET_ID, LIST_LOCKS_ID, RESOLVE_ID};
+use crate::net::resp::Protocol;
+use crate::net::resp::owned::Reply;
+use crate::node::groups::moves::Request;
+use crate::node::groups::{Groups, TaskLock};
+use crate::node::order::remote::{RemoteRequest, decode_replies};
+use crate::rt;
+
+use super::coordinator::encode_finish;
+
+type FinishReply = Shared<LocalBoxFuture<'static, Option<Bytes>>>;
+
+#[derive(Default)]
+pub struct Resolver {
+    /// When this leader first saw each lock, on the monotonic clock.
+    locks_seen_ms: BTreeMap<AttemptId, u64>,
+    /// One for each decider, so that a group that is down holds up no other.
+    task_locks: BTreeMap<u16, TaskLock>,
+    /// The replies to the parts that this leader has run without their coordinator, which may only be slow. Each has the
+    /// time at which it is dropped.
+    replies: BTreeMap<AttemptId, (u64, FinishReply)>,
+    /// The deciders whose silence has been logged.
+    reported_deciders: BTreeSet<u16>,
+    cleanup_lock: TaskLock,
+    last_cleanup_ms: u64,
+}
+
+impl Groups {
+    /// Called about ten times a second.
+    pub(in crate::node::groups) fn tick_transactions(self: &Rc<Self>) {
+        let (now_ms, state) = (clock::monotonic_ms(), &self.transactions);
+        state
+            .resolver
+            .borrow_mut()
+            .replies
+            .retain(|_, (until_ms, _)| now_ms < *until_ms);
+        // A new group's catalog is its parent's until it has applied the fork.
+        if !self.is_leader_with_quorum() || self.catalog().group_id() != self.group().id() {
+            state.resolver.borrow_mut().locks_seen_ms.clear();
+            return state.lock_queue.borrow_mut().tick(None, now_ms);
+        }
+        let (overdue, slots) = self.find_overdue_locks(now_ms);
+        state.lock_queue.borrow_mut().tick(slots, now_ms);
+        for (decider, attempts) in overdue {
+            let guard = state
+                .resolver
+                .borrow_mut()
+                .task_locks
+                .entry(decider)
+                .or_default()
+                .try_lock();
+            if let Some(guard) = guard {
+                let groups = self.clone();
+                rt::spawn(async move {
+                    groups.resolve(decider, &attempts).await;
+                    drop(guard);
+                });
+            }
+        }
+        self.clean_up_decisions_when_due(now_ms);
+    }
+
+    /// The attempts whose locks have timed out, by decider, and their slots.
+    fn find_overdue_locks(&self, now_ms: u64) -> (BTreeMap<u16, Vec<Attempt>>, Option<SlotSet>) {
+        let (catalog, mut resolver) = (self.catalog(), self.transactions.resolver.borrow_mut());
+        let (mut overdue, mut slots): (BTreeMap<u16, Vec<Attempt>>, Option<SlotSet>) =
+            Default::default();
+        let seen_before = std::mem::take(&mut resolver.locks_seen_ms);
+        for lock in catalog.locks() {
+            let Attempt {
+                id,
+                decider,
+                timeout_ms,
+                ..
+            } = lock.attempt;
+            let seen_ms = seen_before.get(&id).copied().unwrap_or(now_ms);
+            resolver.locks_seen_ms.insert(id, seen_ms);
+            if now_ms >= seen_ms + timeout_ms + LOCK_WARNING_MS
+                && resolver.reported_deciders.insert(decider)
+            {
+                tracing::warn!(
+                    "group {decider} does not respond: the slots that its transactions have locked here are unavailable until it does"
+                );
+            }
+            if now_ms >= seen_ms + timeout_ms {
+                slots = Some(slots.map_or(lock.slots.clone(), |slots| slots.union(&lock.slots)));
+                overdue.entry(decider).or_default().push(lock.attempt);
+            }
+        }
+        resolver
+            .reported_deciders
+            .retain(|decider| overdue.contains_key(decider));
+        (overdue, slots)
+    }
+
+    fn is_retired(&self, group: u16) -> bool {
+        self.cluster.group_map.borrow().owners().is_retired(group)
+    }
+
+    async fn fetch_string(self: &Rc<Self>, group: u16, request: Request) -> Option<Vec<u8>> {
+        match self.call_leader(group, &request).await {
+            Ok(Reply::Bytes(string)) => Some(string),
+            _ => None,
+        }
+    }
+
+    async fn resolve(self: &Rc<Self>, decider: u16, attempts: &[Attempt]) {
+        let request = Request::new(RESOLVE_ID, attempts.iter().map(Attempt::to_bytes).collect());
+        // A group retires only once all its commits are confirmed.
+        let outcomes = match self.is_retired(decider) {
+            true => vec![0; attempts.len()],
+            #[cfg(feature = "sim")]
+            false if rt::sim::has_bug(rt::sim::Bug::UnlockWithoutDecision) => {
+                vec![0; attempts.len()]
+            }
+            false => self
+                .fetch_string(decider, request)
+                .await
+                .unwrap_or_default(),
+        };
+        let finished = attempts
+            .iter()
+            .zip(outcomes)
+            .map(|(attempt, outcome)| self.finish_locally(attempt, outcome == 1));
+        self.unless_stopped(join_all(finished)).await;
+    }
+
+    fn finish_locally(&self, attempt: &Attempt, is_commit: bool) -> FinishReply {
+        let (command, mut request) = (
+            encode_finish(attempt, is_commit),
+            RemoteRequest::with_durability(Durability::High),
+        );
+        request.push(
+            &command,
+            false,
+            if attempt.is_resp3 {
+                Protocol::Resp3
+            } else {
+                Protocol::Resp2
+            },
+        );
+        let submitted = self
+            .rpc()
+            .sequencer
+            .submit_proxied_request(request.to_bytes(), None);
+        let reply = async { decode_replies(submitted?.await.ok()??)?.replies.pop() }
+            .boxed_local()
+            .shared();
+        if is_commit {
+            let until_ms = clock::monotonic_ms() + RESOLVED_REPLY_RETENTION_MS;
+            self.transactions
+                .resolver
+                .borrow_mut()
+                .replies
+                .entry(attempt.id)
+                .or_insert((until_ms, reply.clone()));
+        }
+        reply
+    }
+
+    /// Asks the leader of `group` for the reply to a part that it has run without the coordinator.
+    pub(super) async fn fetch_resolved_reply(
+        self: &Rc<Self>,
+        group: u16,
+        id: &AttemptId,
+    ) -> Option<Bytes> {
+        let request = Request::to_leader("resolved", &[&u128::from_le_bytes(*id)]);
+        self.fetch_string(group, request).await.map(Bytes::from)
+    }
+
+    pub(in crate::node::groups) async fn serve_resolved_reply(&self, id: &str) -> Option<Bytes> {
+        let id = id.parse::<u128>().ok()?.to_le_bytes();
+        let (_, reply) = self
+            .transactions
+            .resolver
+            .borrow_mut()
+            .replies
+            .remove(&id)?;
+        self.unless_stopped(reply).await?
+    }
+
+    fn clean_up_decisions_when_due(self: &Rc<Self>, now_ms: u64) {
+        let (catalog, mut resolver) = (self.catalog(), self.transactions.resolver.borrow_mut());
+        let skipped = match now_ms >= resolver.last_cleanup_ms + DECISION_CLEANUP_MS {
+            true => 0,
+            false => DECISION_CLEANUP_COUNT,
+        };
+        if catalog.decisions().nth(skipped).is_some()
+            && let Some(guard) = resolver.cleanup_lock.try_lock()
+        {
+            resolver.last_cleanup_ms = now_ms;
+            drop(resolver);
+            let groups = self.clone();
+            rt::spawn(async move {
+                groups.clean_up_decisions().await;
+                drop(guard);
+            });
+        }
+    }
+
+    /// Forgets the commits whose locks have all ended. A lock precedes its commit, so one that a later read does not
+    /// find has ended.
+    pub(in crate::node::groups) async fn clean_up_decisions(self: &Rc<Self>) {
+        let (commits, aborts): (Vec<Decision>, Vec<Decision>) =
+            self.catalog().decisions().partition(|one| one.is_commit);
+        let participants = BTreeSet::from_iter(
+            commits
+                .iter()
+                .flat_map(|one| &one.attempt.participants)
+                .copied(),
+        );
+        let locks = join_all(participants.iter().map(|group| self.fetch_lock_ids(*group))).await;
+        let locks = BTreeMap::from_iter(participants.into_iter().zip(locks));
+        let is_confirmed = |commit: &&Decision| {
+            let Attempt {
+                id, participants, ..
+            } = &commit.attempt;
+            participants
+                .iter()
+                .all(|group| locks[group].as_ref().is_some_and(|ids| !ids.contains(id)))
+        };
+        // Forgetting aborts makes every node repeat its attempts in flight, so they go together.
+        let are_aborts_due = aborts
+            .iter()
+            .any(|one| clock::now_ms().abs_diff(one.decided_ms) > ABORT_RETENTION_MS);
+        let forgotten = commits
+            .iter()
+            .filter(is_confirmed)
+            .chain(aborts.iter().filter(|_| are_aborts_due));
+        let ids = Vec::from_iter(forgotten.map(|one| one.attempt.id));
+        for ids in ids.chunks(4 * DECISION_CLEANUP_COUNT) {
+            if self
+                .run_internal_command(FORGET_ID, &[ids.as_flattened()])
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    async fn fetch_lock_ids(self: &Rc<Self>, group: u16) -> Option<BTreeSet<AttemptId>> {
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::ForgetUnconfirmedCommits) {
+            return Some(BTreeSet::new());
+        }
+        if self.is_retired(group) {
+            return Some(BTreeSet::new());
+        }
+        let ids = self
+            .fetch_string(group, Request::new(LIST_LOCKS_ID, Vec::new()))
+            .await?;
+        Some(ids.as_chunks().0.iter().copied().collect())
+    }
+}
