@@ -53,6 +53,7 @@ BENCHMARKS = {
     "move": Benchmark("perf/groups BINARY --parts move --rounds 3"),
     "scope": Benchmark("perf/groups BINARY --parts scope --rounds 3"),
     "listeners": Benchmark("perf/groups BINARY --parts listeners --rounds 3"),
+    "transactions": Benchmark("perf/groups BINARY --parts transactions --rounds 3"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
@@ -288,5 +289,6 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "failover": verbatim("failover"), "queues": verbatim("queues"), "groups": verbatim("groups"), "memory": memory,
     "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
     "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
-    "scope": verbatim("scope"), "listeners": verbatim("listeners"), "headline": headline,
+    "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
+    "headline": headline,
 }

@@ -9,6 +9,8 @@ one group and with four. traffic: bytes between idle groups, read with `ss`.
 scope: `keyspace-scope cluster` on three groups; the targets are a full SCAN within twice one group's time, and a
 leader's CPU per single-slot command within 3 % of that under `group`. listeners: how soon a push reaches a blocked
 client of another group, and what blocked, tracking and subscribed clients of other groups cost a leader.
+transactions: commands over several slots; the target is an MSET over two groups within 3.5 times the latency of one in
+a single group. Also contended keys, and a key that is locked for a group that is down.
 """
 
 import argparse
@@ -24,7 +26,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from . import distance, harness, moves, resp
+from . import distance, harness, moves, resp, transactions
 from .distance import CPUS
 from .harness import RANDOM, Server
 
@@ -338,8 +340,12 @@ def move(options: argparse.Namespace) -> None:
     moves.run(options, lambda stack, size: partitioned(stack, options.quorate, 2, CPUS, size=size))
 
 
+def cross_slot(options: argparse.Namespace) -> None:
+    transactions.run(options, lambda stack: partitioned(stack, options.quorate, 3, CPUS), compare)
+
+
 PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic,
-         "scope": scope, "listeners": listeners}
+         "scope": scope, "listeners": listeners, "transactions": cross_slot}
 
 
 def main(argv: list[str]) -> int:
