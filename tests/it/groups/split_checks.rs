@@ -27,7 +27,7 @@ fn a_rejected_split_lists_every_reason() {
         "-ERR the new group would have fewer copies (1 instead of 3); ",
         "tolerate fewer failures (0 instead of 1); ",
         &format!(
-            "{} has recently run commands that a partitioned cluster refuses (mget), and ",
+            "{} has recently run commands that a partitioned cluster refuses (mget) unless keyspace-scope is cluster, and ",
             cluster.address(follower)
         ),
         "would reach only one group (scan) unless keyspace-scope is cluster, and ",
