@@ -1,4 +1,4 @@
-//! A group's state in the transactions that span Raft groups, from cluster version 3 on. `command/cross_group/` has the
+//! A group's state in the transactions that span Raft groups, from cluster version 3 on. `command/cross_group.rs` has the
 //! protocol. Rows are named by the attempt's id, and numbers are little-endian.
 //!
 //! | row | value |

@@ -30,6 +30,8 @@ mod blocking;
 mod confinement;
 mod context;
 pub mod cross_group;
+mod cross_group_division;
+mod cross_group_steps;
 pub mod custom;
 mod docs;
 mod eval;

@@ -19,7 +19,7 @@ use super::script_stop::LongScript;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
-use super::{cross_group, eval, pops, replicaof};
+use super::{cross_group, cross_group_steps, eval, pops, replicaof};
 
 /// Where a key change was made: the log position of the write ([`Context::version`]) and the shard index.
 pub type ChangeOrigin = (u64, usize);
@@ -240,7 +240,7 @@ fn run_compound_command<L: Listener>(
             super::fan_out::flush(context, args, &mut nested)
         }
         _ if cross_group::is_step(spec.id) => {
-            cross_group::run_step(spec, context, args, |context, spec, db, args| {
+            cross_group_steps::run_step(spec, context, args, |context, spec, db, args| {
                 nested.run_queued(context, spec, db, args)
             })
         }

@@ -15,6 +15,7 @@ use crate::base::limits::{
     MOVE_CATCH_UP_PASSES_MAX, MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS,
     MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
 };
+use crate::base::slot_set::SlotSet;
 use crate::catalog::{Import, Move, MovePhase};
 use crate::command::CACHE_SCRIPT_ID;
 use crate::command::moves::{EXPORT_ID, TAKE_ID};
@@ -23,7 +24,6 @@ use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::MoveProgress;
 use crate::node::groups::Groups;
 use crate::node::groups::split::{invalid_request_error, retryable_error};
-use crate::node::groups::transactions::Drain;
 use crate::raft::MembershipChangeError;
 use crate::rt::{self, net};
 
@@ -280,8 +280,8 @@ impl Attempt<'_> {
         Ok(true)
     }
 
-    /// Waits until no transaction has locked any of the slots, and keeps the target up to date meanwhile.
-    async fn drain_locks(&mut self) -> Result<Drain, Interruption> {
+    /// Repeats [`Groups::drain_locks`] until it succeeds, and keeps the target up to date meanwhile.
+    async fn drain_locks(&mut self) -> Result<Rc<SlotSet>, Interruption> {
         loop {
             match self.groups.drain_locks(self.outgoing.slots.clone()).await {
                 Err(MembershipChangeError::Timeout(reason)) => {

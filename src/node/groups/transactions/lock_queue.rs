@@ -49,15 +49,11 @@ struct Waiter {
 pub struct LockQueue {
     waiters: BTreeMap<WaiterKey, Waiter>,
     last_ticket: u64,
+    /// No lock on these slots is admitted.
     drains: Vec<Weak<SlotSet>>,
     /// The slots of the locks that have timed out. A request for one holds up nobody, or an outage would spread.
     overdue_slots: Option<SlotSet>,
     has_admitted_prepare: bool,
-}
-
-/// No lock on its slots is admitted while this exists.
-pub struct Drain {
-    _slots: Rc<SlotSet>,
 }
 
 impl WaiterKey {
@@ -193,7 +189,7 @@ impl Groups {
     pub(in crate::node::groups) async fn drain_locks(
         &self,
         slots: SlotSet,
-    ) -> Result<Drain, MembershipChangeError> {
+    ) -> Result<Rc<SlotSet>, MembershipChangeError> {
         let (slots, queue) = (Rc::new(slots), &self.transactions.lock_queue);
         if queue
             .borrow()
@@ -205,7 +201,7 @@ impl Groups {
         }
         queue.borrow_mut().drains.push(Rc::downgrade(&slots));
         if !queue.borrow().has_admitted_prepare && self.catalog().locked_slots().is_none() {
-            return Ok(Drain { _slots: slots });
+            return Ok(slots);
         }
         // This empty write follows every `__prepare` that was admitted before.
         self.run_internal_command(FORGET_ID, &[b""]).await?;
@@ -220,7 +216,7 @@ impl Groups {
             }
             rt::sleep(CONDITION_POLL_INTERVAL).await;
         }
-        Ok(Drain { _slots: slots })
+        Ok(slots)
     }
 }
 

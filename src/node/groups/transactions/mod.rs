@@ -1,4 +1,4 @@
-//! Runs commands and transactions over several slots, under `keyspace-scope cluster`. `command/cross_group/` has the
+//! Runs commands and transactions over several slots, under `keyspace-scope cluster`. `command/cross_group.rs` has the
 //! protocol and its invariants.
 //!
 //! | file | runs on | what it does |
@@ -16,8 +16,6 @@ mod resolver;
 mod turns;
 
 use std::cell::{Cell, RefCell};
-
-pub(super) use lock_queue::Drain;
 
 /// This node's volatile state for transactions over several groups.
 #[derive(Default)]

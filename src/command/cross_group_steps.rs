@@ -4,21 +4,21 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Attempt, CatalogChange, Decision, Lock};
-use crate::command::context::Context;
-use crate::command::fan_out::requested_slots;
-use crate::command::mutation::{self, Trailer};
-use crate::command::spec::{Outcome, Spec};
-use crate::command::transaction::{
-    EXEC_SPEC, RunQueued, are_watched_keys_unchanged, for_each_db_key_without_catalog,
-    run_queued_commands,
-};
 use crate::net::resp::{Args, Error, Reply};
 #[cfg(feature = "sim")]
 use crate::rt::sim::{Bug, has_bug};
 
-use super::{
+use super::context::Context;
+use super::cross_group::{
     COLLECT_ID, DECIDE_ID, FINISH_ID, FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, MISROUTED_REPLY,
     PREPARE_ID, RESOLVE_ID, YIELD_ID, key_slots,
+};
+use super::fan_out::requested_slots;
+use super::mutation::{self, Trailer};
+use super::spec::{Outcome, Spec};
+use super::transaction::{
+    EXEC_SPEC, RunQueued, are_watched_keys_unchanged, for_each_db_key_without_catalog,
+    run_queued_commands,
 };
 
 pub fn run_step(

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::base::slot::slot_of;
-use crate::command::multi_shard::MultiShardKind;
-use crate::command::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};
-use crate::command::session::WatchedKey;
-use crate::command::spec::{KeyScope, Spec};
-use crate::command::transaction::{
+use crate::net::resp::{Args, Error, Token, parse_int, reply_len};
+
+use super::multi_shard::MultiShardKind;
+use super::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};
+use super::session::WatchedKey;
+use super::spec::{KeyScope, Spec};
+use super::transaction::{
     ERROR_REPLY_ID, EXEC_ID, decode_queued_command, encode_watched_keys, for_each_watched_key,
 };
-use crate::net::resp::{Args, Error, Token, parse_int, reply_len};
 
 /// How a command divides by key, if it does.
 fn kind_of(spec: &Spec) -> Option<MultiShardKind> {

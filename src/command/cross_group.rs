@@ -1,6 +1,7 @@
 //! Atomic commands and transactions over several Raft groups, under `keyspace-scope cluster`: two-phase commit, with the
 //! decision in the log of the last group. The client's node is the *coordinator* (`node/groups/transactions/`), and
-//! keeps nothing on disk. `division.rs` gives each group its *part*, and `steps.rs` applies these internal commands:
+//! keeps nothing on disk. `cross_group_division.rs` gives each group its *part*, and `cross_group_steps.rs` applies
+//! these internal commands:
 //!
 //! | step | group | effect |
 //! |---|---|---|
@@ -20,11 +21,6 @@
 //! - A commit is forgotten only once no participant holds its lock. An abort is forgotten only by raising the epoch
 //!   that an attempt needs. So no clock affects an outcome.
 
-mod division;
-mod steps;
-#[cfg(test)]
-mod tests;
-
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
@@ -34,8 +30,7 @@ use super::fan_out::{FLUSH_ID, is_part};
 use super::spec::{Flags, KeyScope, Keys, Route, Spec};
 use super::transaction::{EXEC_SPEC, for_each_db_key_without_catalog};
 
-pub use division::{Division, Part, is_divisible};
-pub(super) use steps::run_step;
+pub use super::cross_group_division::{Division, Part, is_divisible};
 
 /// Replies `OK`.
 pub const PREPARE_ID: u16 = 750;
@@ -116,3 +111,7 @@ pub fn key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
 pub fn waits_for_lock(spec: &Spec, slot: u16, locked: &SlotSet) -> bool {
     spec.id == FLUSH_ID || locked.contains(slot) && !is_part(spec)
 }
+
+#[cfg(test)]
+#[path = "cross_group_tests.rs"]
+mod tests;
