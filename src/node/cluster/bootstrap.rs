@@ -22,7 +22,6 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 
-use crate::base::address::NodeAddress;
 use crate::base::error::Fatal;
 use crate::raft::{Member, PeerCall};
 use crate::storage::log::meta::MetaStore;
@@ -234,9 +233,6 @@ impl Cluster {
             .as_ref()
             .map_or(Vec::new(), |finder| finder.addresses());
         if !self.rpc.group.state().members.is_empty() {
-            if self.rpc.group.leader().is_none() {
-                self.find_new_member_addresses(&discovered).await;
-            }
             return self.request_join(&discovered).await;
         }
         let (promised, confirmations) = (
@@ -301,23 +297,6 @@ impl Cluster {
             }
         }
         false
-    }
-
-    /// Finds the members whose addresses have changed, and gives the transport their new addresses. If a majority
-    /// changed addresses at once, there is no leader to distribute the new ones.
-    async fn find_new_member_addresses(&self, discovered: &[NodeAddress]) {
-        let identity = join_all(discovered.iter().map(|address| self.identify(address))).await;
-        let members = self.rpc.group.state().members;
-        let moved = discovered
-            .iter()
-            .zip(identity)
-            .filter_map(|(address, identity)| {
-                let id = identity?.node_id;
-                let member = members.iter().find(|peer| peer.member.id == id)?;
-                let known: NodeAddress = member.member.address.parse().ok()?;
-                Some(((id, known), address.clone()))
-            });
-        self.rpc.transport.set_alternate_addresses(moved.collect());
     }
 }
 

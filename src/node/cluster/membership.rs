@@ -38,7 +38,7 @@ use super::group_map::GroupMap;
 use super::membership_rpc::{HelloResponse, encode_join_request};
 use super::referral::Referrals;
 use super::rpc::Rpc;
-use super::{membership_rpc, removal, rpc, withheld_vote};
+use super::{membership_rpc, moved_members, removal, rpc, withheld_vote};
 
 /// Key of the node's id in the meta store.
 pub const NODE_ID_KEY: &str = "node-id";
@@ -337,6 +337,11 @@ impl Cluster {
         }
         rt::spawn(cluster_id::learn_from_peers(Rc::downgrade(&self)));
         rt::spawn(removal::diagnose_leaderless(Rc::downgrade(&self)));
+        if self.discovery.is_some() {
+            rt::spawn(moved_members::locate_while_without_quorum(Rc::downgrade(
+                &self,
+            )));
+        }
         rt::spawn(self.ensure_membership(mode));
     }
 
@@ -367,13 +372,15 @@ impl Cluster {
     }
 
     async fn retry_until_joined(&self, mode: &BootstrapMode, attempts: &mut u32) {
-        // The membership entry that adds this node may still be truncated by a new leader, and nobody would tell this
-        // node. So keep asking until that entry is committed.
+        let recorded_address = self.rpc.group.address_of(self.local.id);
+        let has_moved = recorded_address.is_some_and(|recorded| recorded != self.address);
+        // The membership entry that adds this node or changes its address may still be truncated by a new leader, and
+        // nobody would tell this node. So keep asking until that entry is committed.
         let may_be_truncated = || {
             let group = &self.rpc.group;
             let is_running = group.state().role != Role::Down;
             let is_committed = group.is_committed_member(!self.join_options.is_learner);
-            !self.join_options.keeps_role && is_running && !is_committed
+            is_running && (has_moved || !self.join_options.keeps_role && !is_committed)
         };
         while !self.has_joined() || may_be_truncated() {
             let is_admitted = match mode {

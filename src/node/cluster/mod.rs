@@ -20,6 +20,7 @@ pub mod group_map;
 pub mod membership;
 mod membership_rpc;
 pub mod move_report;
+mod moved_members;
 mod presence;
 pub mod probe;
 pub mod raft_reply;

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::kit::{Cluster, eventually, ok};
+use crate::kit::{Cluster, bulk, eventually, ok};
 
 /// A helper server (DNS or NATS) in the nodes' network namespace; killed when dropped.
 struct Sidecar(Child);
@@ -105,6 +105,37 @@ fn a_cluster_survives_a_change_of_all_addresses() {
     write_discovery_script(&cluster, &path);
     start_with_discovery(&mut cluster, 0..3, &source, "3");
     expect_one_cluster(&cluster, 3);
+}
+
+/// The last leader is lost. Of the two followers, which both remember it, only one has the last write and can be elected.
+#[test]
+fn former_followers_find_each_other_at_new_addresses() {
+    for has_electable_node_moved in [true, false] {
+        let mut cluster = Cluster::on_loopback(3, 1, &[]);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("nodes");
+        let source = write_discovery_script(&cluster, &path);
+        start_with_discovery(&mut cluster, 0..3, &source, "3");
+        expect_one_cluster(&cluster, 3);
+        let stale = cluster.follower();
+        cluster.kill(stale);
+        let leader = cluster.leader();
+        let electable = 3 - stale - leader;
+        assert_eq!(cluster.try_run(leader, "SET a 2"), Some(ok()));
+        cluster.kill(electable);
+        cluster.kill(leader);
+        cluster.change_port(stale);
+        if has_electable_node_moved {
+            cluster.change_port(electable);
+        }
+        write_discovery_script(&cluster, &path);
+        for node in [electable, stale] {
+            start_with_discovery(&mut cluster, node..node + 1, &source, "3");
+        }
+        eventually("the last write on the stale node", || {
+            cluster.try_run(stale, "GET a") == Some(bulk("2"))
+        });
+    }
 }
 
 #[test]
