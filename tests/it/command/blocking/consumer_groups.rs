@@ -1,7 +1,7 @@
 //! `XREADGROUP` with `BLOCK`: each stream entry goes to the consumer group's longest-waiting consumer, and deleting the
 //! group unblocks all its consumers with an error.
 
-use std::time::Instant;
+use std::time::UNIX_EPOCH;
 
 use crate::kit::{Value, bulk, for_each_core_count, integer};
 
@@ -126,7 +126,9 @@ fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
             control.run(&format!("XADD {key} 1 n 1"));
             control.run(&format!("XGROUP CREATE {key} g 0"));
         }
-        let started = Instant::now();
+        // Idle times follow the wall clock, which may be stepped meanwhile.
+        let now_ms = || UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+        let started_ms = now_ms();
         control.run("XREADGROUP GROUP g one STREAMS s other > >");
         let claim = |consumer: &str, ms: u64| {
             format!("XREADGROUP GROUP g {consumer} BLOCK 0 CLAIM {ms} STREAMS s >")
@@ -134,13 +136,10 @@ fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
         let mut slow = blocked_client(&server, &mut control, &claim("two", 60_000), 1);
         let mut quick = blocked_client(&server, &mut control, &claim("three", 300), 2);
         let reply = quick.reply();
-        let waited = started.elapsed().as_millis();
-        // The server counts in whole milliseconds.
-        assert!(waited + 1 >= 300, "{waited} ms");
+        let idle_ms = 300..=now_ms() - started_ms;
         let entry = reply.elements()[0].elements()[1].elements()[0].elements();
         assert_eq!((&entry[0], &entry[3]), (&bulk("1-0"), &integer(1)));
-        let idle_ms = 300..=waited as i64 + 1;
-        assert!(idle_ms.contains(&entry[2].int()), "{reply:?}");
+        assert!(idle_ms.contains(&entry[2].int()), "{idle_ms:?}: {reply:?}");
         // A new entry also unblocks a claiming consumer.
         await_blocked(&mut control, 1);
         control.run("XADD s 2 n 2");
