@@ -13,7 +13,7 @@ use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::{Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
-use crate::shard::{DEMOTED_TO_REPLICA_ERROR, UnblockReason};
+use crate::shard::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, wait_deadline_ms};
 
 /// Upper bound for the `replicas` argument; larger than any cluster.
 const REPLICAS_MAX: i64 = 254;
@@ -64,10 +64,9 @@ fn wait_for_acks(
     timeout_ms: u64,
     on_disk: bool,
 ) -> Flow {
-    let deadline_ms = match timeout_ms {
-        _ if client.session.is_exec_in_progress() => 0,
-        0 => u64::MAX,
-        timeout_ms => clock::monotonic_ms().saturating_add(timeout_ms),
+    let deadline_ms = match client.session.is_exec_in_progress() {
+        true => 0,
+        false => wait_deadline_ms(clock::monotonic_ms(), timeout_ms).unwrap_or(u64::MAX),
     };
     let awaited = ReplicaWait {
         index: { engine.writes.log_index_upper_bound(client.last_write_batch) }
