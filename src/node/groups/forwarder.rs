@@ -79,6 +79,10 @@ impl ForwardedCommandReply {
         }
     }
 
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.reply.starts_with(b"-UNCERTAIN ")
+    }
+
     /// Returns a declined command to its connection's core; see [`ForwardedCommandReply::returned_command`].
     pub(super) fn returned(command: ForwardedCommand, error: &str) -> ForwardedCommandReply {
         ForwardedCommandReply {

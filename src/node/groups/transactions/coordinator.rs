@@ -107,10 +107,6 @@ fn check(reply: ForwardedCommandReply) -> Result<ForwardedCommandReply, Failure>
     }
 }
 
-pub(super) fn is_uncertain(reply: &ForwardedCommandReply) -> bool {
-    reply.reply.starts_with(b"-UNCERTAIN ")
-}
-
 impl Coordinator<'_> {
     async fn run(mut self, request: &[u8]) -> ForwardedCommandReply {
         let mut spans = Vec::new();
@@ -189,7 +185,9 @@ impl Coordinator<'_> {
                 LOCKED_BYTES_MAX >> 20
             )));
         }
-        let division = Division::new(request, &owner_of, last).expect("a divisible request");
+        let Some(division) = Division::new(request, &owner_of, last) else {
+            return Ok(self.error("ERR the request cannot be divided among its groups"));
+        };
         while division.is_plain_read && self.optimistic_read_count < OPTIMISTIC_READS_MAX {
             if let Some(reply) = self.read_optimistically(&division).await? {
                 return Ok(ForwardedCommandReply::new(self.caller, reply.into()));
@@ -300,7 +298,7 @@ impl Coordinator<'_> {
         let decided = self
             .send(last_part.slots[0], step, self.step_durability())
             .await;
-        if is_uncertain(&decided) {
+        if decided.is_uncertain() {
             // The participants will ask the decider.
             return Err(Failure::Reply(decided));
         }
@@ -345,7 +343,7 @@ impl Coordinator<'_> {
         for (index, part) in parts.iter().enumerate() {
             let step = division.encode_step(PREPARE_ID, &attempt.to_bytes(), part);
             let reply = self.send(part.slots[0], step, self.step_durability()).await;
-            if is_uncertain(&reply) {
+            if reply.is_uncertain() {
                 self.finish_in_background(attempt, &parts[..=index], false);
                 let group = attempt.participants[index];
                 return Err(match reply.has_timed_out {

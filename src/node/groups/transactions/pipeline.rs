@@ -13,7 +13,7 @@ use crate::node::order::sender::{ConnectionId, connection};
 use crate::rt;
 use crate::shard::ForwardedCommand;
 
-use super::coordinator::{elements, is_uncertain};
+use super::coordinator::elements;
 
 /// The connections that have a task.
 pub type Pipelines = BTreeMap<ConnectionId, Pipeline>;
@@ -83,7 +83,7 @@ fn unmerge(
     merged: &ForwardedCommandReply,
 ) -> Option<Vec<ForwardedCommandReply>> {
     let mut replies = elements(&merged.reply);
-    if replies.is_none() && (run[0].caller.is_read || !is_uncertain(merged)) {
+    if replies.is_none() && (run[0].caller.is_read || !merged.is_uncertain()) {
         return None;
     }
     let divide = |request: &ForwardedCommand| {

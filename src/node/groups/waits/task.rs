@@ -139,10 +139,6 @@ fn is_outage(reply: &[u8]) -> bool {
     codes.iter().any(|code| reply.starts_with(code.as_bytes()))
 }
 
-fn is_uncertain(reply: &[u8]) -> bool {
-    reply.starts_with(b"-UNCERTAIN ")
-}
-
 impl Task {
     async fn run(mut self) {
         let reply = match self.wait_cancellably().await {
@@ -351,9 +347,7 @@ impl Task {
                     .insert(part, Action::Attempt),
             ),
             Some(_) => self.on_part_empty(part),
-            None if is_outage(&reply.reply) || is_uncertain(&reply.reply) => {
-                self.skip(part, reply)?
-            }
+            None if is_outage(&reply.reply) || reply.is_uncertain() => self.skip(part, reply)?,
             None => return Err(reply),
         }
         Ok(())
@@ -407,7 +401,7 @@ impl Task {
         let replies = join_all(parts.iter().map(|part| self.send_attempt(*part))).await;
         let (caller, mut found, mut failure) = (self.waiter.request.caller, Vec::new(), None);
         for (part, reply) in parts.iter().zip(replies) {
-            let is_uncertain = is_uncertain(&reply.reply);
+            let is_uncertain = reply.is_uncertain();
             if is_uncertain && let Some(id) = &mut self.pop_id {
                 *id = rand::random();
                 self.groups
