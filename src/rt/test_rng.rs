@@ -1,4 +1,4 @@
-//! Seeded pseudo-random numbers for tests.
+//! Seeded pseudo-random numbers and round counts for randomized tests.
 
 /// A linear congruential generator; the field is its state.
 pub struct TestRng(pub u64);
@@ -15,4 +15,15 @@ impl TestRng {
             .and_then(|number| number.try_into().ok())
             .expect("a positive bound")
     }
+}
+
+/// The default of the environment variable `FUZZ_ROUNDS`.
+pub const FUZZ_ROUNDS_DEFAULT: u64 = 200;
+
+/// How many rounds to run of a randomized test that has `default` many. They scale with `FUZZ_ROUNDS`.
+pub fn scaled_rounds(default: u64) -> u64 {
+    std::env::var("FUZZ_ROUNDS").map_or(default, |text| {
+        let rounds: u64 = text.parse().expect("FUZZ_ROUNDS is a number");
+        (default * rounds).div_ceil(FUZZ_ROUNDS_DEFAULT)
+    })
 }

@@ -168,12 +168,6 @@ pub fn seed_count(default: u64) -> u64 {
     env_number("QUORATE_SIM_SEEDS", share)
 }
 
-/// Like [`seed_count`], but the percentage leaves enough seeds for the check of overall availability.
-fn significant_seed_count(default: u64) -> u64 {
-    let count = seed_count(default).max(LEASE_SEED_COUNT);
-    env_number("QUORATE_SIM_SEEDS", count)
-}
-
 #[test]
 fn default_seeds_pass() {
     run_seeds_and_check_availability(0..seed_count(DEFAULT_SEED_COUNT), u64::MAX, plan);
@@ -188,7 +182,7 @@ fn seeds_pass_with_leases() {
         plan.setup.uses_lease_reads = true;
         plan
     };
-    let seeds = 0..significant_seed_count(LEASE_SEED_COUNT);
+    let seeds = 0..seed_count(LEASE_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, by_lease);
 }
 
@@ -204,7 +198,7 @@ fn seeds_pass_with_a_witness_or_zones() {
         }
         plan
     };
-    let seeds = 0..significant_seed_count(WITNESS_SEED_COUNT);
+    let seeds = 0..seed_count(WITNESS_SEED_COUNT);
     run_seeds_and_check_availability(seeds, u64::MAX, with_topology);
 }
 
@@ -304,7 +298,7 @@ fn forced_recovery_restores_a_cluster_that_lost_its_majority() {
 
 #[test]
 fn a_seed_runs_deterministically() {
-    let plans = (1..=3).flat_map(|seed| [Plan::from_seed(seed), swarm::plan(seed)]);
+    let plans = (1..=seed_count(3)).flat_map(|seed| [Plan::from_seed(seed), swarm::plan(seed)]);
     for plan in plans.chain([splits::plan(1)]) {
         assert_eq!(plan.run(), plan.run(), "{}", describe_plan(&plan));
     }

@@ -8,6 +8,7 @@ use crate::base::clock::now_ms;
 use crate::catalog::CatalogChange;
 use crate::command::{Flags, Rng, resolve};
 use crate::data::keyspace::{Database, Keyspace};
+use crate::rt::test_rng::{FUZZ_ROUNDS_DEFAULT, scaled_rounds};
 
 use super::differences::{KnownDifferences, store_failed_on_one_server};
 use super::grammar::{
@@ -82,10 +83,7 @@ pub fn replies_match_except_known_differences(
 /// The number of fuzzing rounds, each with its own seed: the environment variable `FUZZ_ROUNDS`, or a default that
 /// takes a few seconds.
 pub fn round_count() -> u64 {
-    std::env::var("FUZZ_ROUNDS")
-        .ok()
-        .and_then(|rounds| rounds.parse().ok())
-        .unwrap_or(200)
+    scaled_rounds(FUZZ_ROUNDS_DEFAULT)
 }
 
 /// An `XINFO` reply without the consumer counts and the size of Redis' radix tree, which may have empty nodes.
@@ -341,14 +339,22 @@ fn redis_lookup_counts(connection: &mut Connection) -> (u64, u64) {
 
 #[test]
 fn reads_and_failed_writes_change_no_key_version() {
-    (0..200).for_each(|seed| check_key_versions(seed, STRING_TEMPLATES));
-    (200..400).for_each(|seed| check_key_versions(seed, COLLECTION_TEMPLATES));
-    (400..600).for_each(|seed| check_key_versions(seed, STREAM_TEMPLATES));
-    (600..800).for_each(|seed| check_key_versions(seed, CONSUMER_GROUP_TEMPLATES));
-    (800..900).for_each(|seed| check_key_versions(seed, HYPERLOGLOG_TEMPLATES));
-    (900..1000).for_each(|seed| check_key_versions(seed, GEO_TEMPLATES));
-    (1000..1100).for_each(|seed| check_key_versions(seed, REDIS_8_TEMPLATES));
-    (1100..1200).for_each(|seed| check_key_versions(seed, VALKEY_9_TEMPLATES));
+    let mut first_seed = 0;
+    for (templates, rounds) in [
+        (STRING_TEMPLATES, 200),
+        (COLLECTION_TEMPLATES, 200),
+        (STREAM_TEMPLATES, 200),
+        (CONSUMER_GROUP_TEMPLATES, 200),
+        (HYPERLOGLOG_TEMPLATES, 100),
+        (GEO_TEMPLATES, 100),
+        (REDIS_8_TEMPLATES, 100),
+        (VALKEY_9_TEMPLATES, 100),
+    ] {
+        for round in 0..scaled_rounds(rounds) {
+            check_key_versions(first_seed + round, templates);
+        }
+        first_seed += rounds;
+    }
 }
 
 fn check_key_versions(seed: u64, commands: &[&str]) {
@@ -396,7 +402,7 @@ fn run_generated_command(fixture: &mut Fixture, words: &[String]) -> Vec<u8> {
 /// Two replicas whose hash tables have different seeds must still have the same data and give the same replies.
 #[test]
 fn results_do_not_depend_on_hash_table_order() {
-    for seed in 0..200 {
+    for seed in 0..round_count() {
         let mut rng = Rng::new(seed);
         let grammars = [
             STRING_TEMPLATES,

@@ -192,8 +192,10 @@ impl Fixture {
 
 /// Resolves a command, including internal ones that clients cannot send.
 fn resolve_command(args: Args<'_>) -> Result<&'static Spec, Error> {
-    let mut internal = table().iter().filter(|spec| spec.name.starts_with("__"));
-    match internal.find(|spec| args.is(0, spec.name)) {
+    if !args.get(0).starts_with(b"__") {
+        return resolve(args);
+    }
+    match table().iter().find(|spec| args.is(0, spec.name)) {
         Some(spec) => Ok(spec),
         None => resolve(args),
     }

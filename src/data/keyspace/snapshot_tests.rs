@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::value::chunk::{ChunkReader, Record};
 use crate::data::value::{Digest, Text, Value};
-use crate::rt::test_rng::TestRng;
+use crate::rt::test_rng::{TestRng, scaled_rounds};
 
 use super::*;
 
@@ -313,7 +313,7 @@ fn assert_snapshot_equals_start_state(
 
 #[test]
 fn a_snapshot_taken_during_writes_equals_the_state_at_its_start() {
-    for seed in 0..6 {
+    for seed in 0..scaled_rounds(6) {
         let mut workload = Workload::new(seed, 6000);
         (0..20_000).for_each(|_| workload.mutate(1));
         for round in 0..6 {

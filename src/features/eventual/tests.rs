@@ -9,6 +9,7 @@ use crate::catalog::{Catalog, CatalogChange};
 use crate::command::{Listener, by_name};
 use crate::data::keyspace::{EventSet, ScanOrderRange};
 use crate::net::resp::{Args, OwnedArgs, Protocol, Span, encode};
+use crate::rt::test_rng::scaled_rounds;
 
 use super::replica::{Replica, Request};
 use super::*;
@@ -449,7 +450,7 @@ fn eviction_removes_the_oldest_keys_on_all_nodes() {
 /// and each counter's full sum.
 #[test]
 fn replicas_converge_despite_random_writes_clock_skew_and_message_loss() {
-    for seed in 0..60u64 {
+    for seed in 0..scaled_rounds(60) {
         let mut rng_state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         let mut random = move |bound: u64| {
             rng_state = rng_state

@@ -22,6 +22,7 @@ use crate::command::{Listener, Spec};
 use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Reply};
+use crate::rt::test_rng::scaled_rounds;
 
 use super::{Caller, Delivery, Host, ShardMessage, WaiterId};
 use compare::{check_key_listings, replies_match};
@@ -187,7 +188,7 @@ fn run_seed(seed: u64, shards: usize) {
 }
 
 fn run_seeds(seeds: Range<u64>, shards: [usize; 3], run_seed: fn(u64, usize)) {
-    for seed in seeds {
+    for seed in seeds.start..seeds.start + scaled_rounds(seeds.end - seeds.start) {
         for shards in shards {
             let run = std::panic::AssertUnwindSafe(|| run_seed(seed, shards));
             if let Err(panic) = std::panic::catch_unwind(run) {

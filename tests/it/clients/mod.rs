@@ -28,6 +28,10 @@ pub fn repository_root() -> &'static Path {
 pub fn timed_command(program: &Path) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", "300"]).arg(program);
+    // Tests bring their own CA. Python would parse the system's certificates for each connection, and Node.js at startup.
+    command
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env_remove("NODE_EXTRA_CA_CERTS");
     command
 }
 

@@ -31,9 +31,9 @@ fn a_request_may_be_split_at_every_byte() {
 fn round_trip_values(server: &Server, sizes: &[usize]) {
     let mut client = server.client();
     for (number, &size) in sizes.iter().enumerate() {
-        let value: Vec<u8> = (0..size)
-            .map(|offset| (offset * 31 + number) as u8)
-            .collect();
+        let period = Vec::from_iter((0..251).map(|offset| (offset * 31 + number) as u8));
+        let mut value = period.repeat(size.div_ceil(period.len()));
+        value.truncate(size);
         let key = format!("value:{number}");
         assert_eq!(
             client.call(&[b"SET", key.as_bytes(), &value]),

@@ -1,6 +1,7 @@
 use crate::command::context::Rng;
 use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_args;
+use crate::rt::test_rng::scaled_rounds;
 
 use super::sketch::{
     self, HllEncoding, REGISTER_COUNT, REGISTER_VALUE_MAX, RegisterUpdate, Sketch,
@@ -90,7 +91,7 @@ fn hll_commands_agree_on_whether_a_corrupted_string_is_valid() {
         .collect();
     with_args(&words, |args| fixture.run(args));
     let mut valid = 0;
-    for round in 0..3000 {
+    for round in 0..scaled_rounds(3000) {
         let source = ["GET few", "GET many"][usize::from(round % 8 == 0)];
         let reply = fixture.run_line(source);
         let start = memchr::memchr(b'\n', &reply).unwrap() + 1;
@@ -142,5 +143,8 @@ fn hll_commands_agree_on_whether_a_corrupted_string_is_valid() {
         fixture.run_line("PFDEBUG DECODE forged");
         fixture.run_line("PFDEBUG GETREG forged");
     }
-    assert!(valid > 150, "only {valid} corrupted strings were accepted");
+    assert!(
+        valid > scaled_rounds(150),
+        "only {valid} corrupted strings were accepted"
+    );
 }

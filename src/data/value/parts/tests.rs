@@ -6,7 +6,7 @@ use crate::data::value::{
     ByteReader, ConsumerGroup, EncodingLimits, Hash, List, PartJoiner, Set, SortedSet, Stream,
     StreamId, StreamRules, Text, TrimOptions, TrimThreshold, Value, ValueBuilder, ValueVariant,
 };
-use crate::rt::test_rng::TestRng;
+use crate::rt::test_rng::{TestRng, scaled_rounds};
 
 const NAMES: u64 = 6000;
 
@@ -237,7 +237,7 @@ impl Run {
 
 /// Takes several snapshots of one value, and compares it with a twin that gets the same commands and no snapshot.
 fn check_snapshots_during_changes<K: Subject>() {
-    for seed in 0..2 {
+    for seed in 0..scaled_rounds(2) {
         let mut rng = TestRng(seed);
         let mut value: K = grown(&mut rng);
         let mut twin = value.clone();

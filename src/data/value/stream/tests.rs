@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use crate::rt::test_rng::TestRng;
+use crate::rt::test_rng::{TestRng, scaled_rounds};
 
 use super::*;
 use crate::data::value::{ByteReader, DeserializeError};
@@ -419,7 +419,7 @@ fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
     }
     let serialized = serialize(&stream);
     let mut accepted = 0;
-    for _ in 0..3000 {
+    for _ in 0..scaled_rounds(3000) {
         let mut forged = serialized.clone();
         for _ in 0..1 + rng.below(3) {
             let index = rng.below(forged.len());
@@ -456,5 +456,5 @@ fn a_corrupted_serialized_stream_is_rejected_or_loads_consistently() {
         }
         deserialize(&serialize(&stream)).unwrap();
     }
-    assert!(accepted > 200, "{accepted}");
+    assert!(accepted > scaled_rounds(200), "{accepted}");
 }

@@ -17,6 +17,7 @@ use crate::node::order::forwarded::{AcceptedCalls, ForwardResponder, ForwardedBa
 use crate::node::order::remote::Outcome;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
+use crate::rt::test_rng::scaled_rounds;
 use crate::shard::BatchOrigin;
 use crate::storage::log::Position;
 
@@ -526,13 +527,16 @@ fn every_batch_is_logged_once_in_order_or_not_at_all() {
 #[test]
 fn pipelined_calls_are_logged_once_in_order_or_not_at_all() {
     let pipelined_calls = run_seeds(true);
-    assert!(pipelined_calls > 1000, "{pipelined_calls}");
+    assert!(
+        pipelined_calls as u64 > scaled_rounds(1000),
+        "{pipelined_calls}"
+    );
 }
 
 /// Returns the number of pipelined calls.
 fn run_seeds(pipelines_calls: bool) -> usize {
     let mut pipelined_calls = 0;
-    for seed in 1..=300 {
+    for seed in 1..=scaled_rounds(300) {
         let mut cluster = ModelCluster::new(seed, pipelines_calls);
         for _ in 0..2000 {
             cluster.step();

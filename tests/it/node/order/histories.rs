@@ -17,7 +17,7 @@ const CONNECTIONS: u64 = 6;
 const TRANSACTIONS_PER_GENERATION: u64 = 60;
 
 /// Limits the history's length, because adya's analysis of the register workload takes time quadratic in that length.
-const TRANSACTIONS_MAX: u64 = 2500;
+const TRANSACTIONS_MAX: u64 = 1200;
 
 fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
     let report = check(events, workload);
@@ -226,7 +226,7 @@ fn check_register_workload(server: &Server, duration: Duration) {
 #[test]
 #[ignore = "takes minutes"]
 fn transactions_are_strictly_serializable_in_a_long_run() {
-    for durability in ["low", "high"] {
+    for durability in ["low", "high"].repeat(3) {
         for_each_core_layout(&["--durability", durability], |server| {
             check_list_append_workload(server, Duration::from_secs(20));
             check_register_workload(server, Duration::from_secs(20));
