@@ -8,7 +8,10 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     // Clippy runs this script again for each feature set, and links nothing.
     if !cfg!(clippy) {
-        build_mimalloc();
+        // The simulation has no server binary.
+        if !cfg!(feature = "sim") {
+            build_mimalloc();
+        }
         build_lua();
     }
     println!("cargo:rerun-if-env-changed=QUORATE_COMMIT");
