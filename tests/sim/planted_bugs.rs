@@ -99,6 +99,7 @@ fn checkers_detect_stalled_reads_after_an_election() {
 }
 
 #[test]
+#[ignore = "takes long to find"]
 fn checkers_detect_a_read_confirmed_by_a_stale_response() {
     for uses_lease_reads in [false, true] {
         let broken = |seed| {

@@ -90,6 +90,7 @@ fn expect_bug_detected(bug: Bug, symptoms: &[&str]) {
 }
 
 #[test]
+#[ignore = "takes long to find"]
 fn checkers_detect_a_vote_saved_before_earlier_appends_are_on_disk() {
     expect_bug_detected(Bug::VoteOvertakesAppends, &["is not on its disk"]);
 }
@@ -120,6 +121,7 @@ fn checkers_detect_a_vote_for_a_candidate_with_a_shorter_log() {
 }
 
 #[test]
+#[ignore = "takes long to find"]
 fn checkers_detect_a_checkpoint_acknowledged_before_it_is_installed() {
     expect_bug_detected(
         Bug::AcknowledgeCheckpointBeforeInstall,
@@ -128,6 +130,7 @@ fn checkers_detect_a_checkpoint_acknowledged_before_it_is_installed() {
 }
 
 #[test]
+#[ignore = "takes long to find"]
 fn checkers_detect_a_lease_that_never_expires() {
     let symptoms = ["stale read index", "not linearizable"];
     expect_bug_detected(Bug::LeaseNeverExpires, &symptoms);

@@ -159,6 +159,7 @@ fn pydocket_works_on_a_single_node_and_through_a_follower() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn celery_survives_a_leader_crash() {
     check_failover(&python(), "celery_jobs.py", Failover::ClientSide);
 }

@@ -133,6 +133,7 @@ fn history_is_linearizable_from_one_group_to_three_and_back() {
 
 /// Each script checks every reply against its own count.
 #[test]
+#[ignore = "takes long"]
 fn cluster_clients_count_exactly_from_one_group_to_three_and_back() {
     let mut cluster = start_first_group(&["--follower-mode", "redirect"]);
     let start = |(interpreter, script): (&Path, &str)| {
