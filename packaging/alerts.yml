@@ -100,3 +100,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A backup of {{ $labels.instance }} is dated in the future"
+
+      - alert: QuorateArchiveLagging
+        # A follower sees the archive up to one interval late.
+        expr: quorate_archive_lag_seconds > 30 + 3 * quorate_archive_interval_seconds
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} is falling behind"
+
+      - alert: QuorateArchiveFailing
+        expr: quorate_archive_last_status == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read or write the archive"
+
+      - alert: QuorateArchiveGap
+        expr: time() - (quorate_archive_last_gap_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has a new gap"

@@ -22,6 +22,13 @@ pub fn format_utc(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
+/// Formats Unix milliseconds as `2026-12-24T14:03:11.250Z`.
+pub fn format_rfc3339(ms: u64) -> String {
+    format_utc(ms)
+        .replace(" UTC", &format!(".{:03}Z", ms % 1000))
+        .replace(' ', "T")
+}
+
 /// The warning text for a follower whose clock differs from the leader's. `skew_ms` is positive if the follower's clock
 /// is ahead.
 pub fn describe_skew(skew_ms: i64) -> String {

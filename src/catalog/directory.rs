@@ -20,6 +20,9 @@ pub const VERSION_FILE: &str = "version";
 /// Name of the file in which `restore --slots` records its slots, as `FIRST-LAST`.
 pub const RESTORED_SLOTS_FILE: &str = "restored-slots";
 
+/// The content of [`VERSION_FILE`] while a restore writes the directory.
+const UNFINISHED_RESTORE: &str = "restoring\n";
+
 /// If any of these subdirectories exists, the data directory is not new.
 const DATA_SUBDIRS: [&str; 3] = ["log", "meta", "checkpoint"];
 
@@ -30,6 +33,12 @@ const DATA_SUBDIRS: [&str; 3] = ["log", "meta", "checkpoint"];
 pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
     let path = directory.join(VERSION_FILE);
     let stored = match fs::read_to_string(&path) {
+        Ok(text) if text == UNFINISHED_RESTORE => {
+            return Err(Fatal::Setup(format!(
+                "{} holds an unfinished restore: delete it, and restore again",
+                directory.display()
+            )));
+        }
         Ok(text) => text.trim().parse().ok(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if DATA_SUBDIRS
@@ -68,6 +77,11 @@ fn check_created_by_legacy_release(directory: &Path) -> Result<(), Fatal> {
         "{} is missing: restore it, or start with an empty directory",
         directory.join(VERSION_FILE).display()
     )))
+}
+
+/// Keeps nodes from starting on `directory` until [`raise_version`] is called.
+pub fn mark_unfinished_restore(directory: &Path) -> io::Result<()> {
+    replace_file(directory, VERSION_FILE, UNFINISHED_RESTORE.as_bytes())
 }
 
 /// Durably records a new cluster version, which locks out older builds. Never lowers the stored version, although after

@@ -49,6 +49,7 @@ mod memory;
 mod move_records;
 mod moves;
 mod owned_slots;
+mod restored;
 pub mod saved_users;
 mod scripts;
 mod settings;

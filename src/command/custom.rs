@@ -99,6 +99,11 @@ pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
     COMMANDS.iter().map(|custom| custom.spec)
 }
 
+/// After the first call, no more commands can be registered.
+pub fn are_any_registered() -> bool {
+    !COMMANDS.is_empty()
+}
+
 /// Registers a command in this process. Its id is assigned when the table is built.
 ///
 /// # Errors

@@ -118,7 +118,7 @@ pub use permission::{DenialReason, PermissionDenial, check_permission};
 pub use placement::{
     is_keyspace_wide, placement, placement_error, placement_in_scope, placement_in_transaction,
 };
-pub use rename::rename;
+pub use rename::{rename, renames};
 pub use replicaof::{
     READ_ONLY, SOURCE_BATCH_ID, STALE_BATCH_CODE, encode_dropped_writes,
     is_rejected_while_replicating, is_replicaof_command, may_write_while_replicating,

@@ -20,6 +20,8 @@ pub(super) type CommandNames = HashMap<String, &'static Spec>;
 static CURRENT_NAMES: LazyLock<Mutex<CommandNames>> =
     LazyLock::new(|| Mutex::new(original_names()));
 
+static RENAMES: Mutex<Vec<(String, String)>> = Mutex::new(Vec::new());
+
 /// Every command that a client can send, by its original name.
 fn original_names() -> CommandNames {
     CLIENT_COMMANDS
@@ -40,7 +42,14 @@ pub(super) fn lock_command_names() -> MutexGuard<'static, CommandNames> {
 /// # Errors
 /// `old` is an unknown command or a subcommand, or `new` is already in use. The names are then left unchanged.
 pub fn rename(old: &str, new: &str) -> Result<(), String> {
-    rename_in(&mut lock_command_names(), old, new)
+    rename_in(&mut lock_command_names(), old, new)?;
+    RENAMES.lock().push((old.into(), new.into()));
+    Ok(())
+}
+
+/// The arguments of each [`rename`] so far. Scripts call commands by name, so a replay of the log needs the same.
+pub fn renames() -> Vec<(String, String)> {
+    RENAMES.lock().clone()
 }
 
 fn rename_in(names: &mut CommandNames, old: &str, new: &str) -> Result<(), String> {

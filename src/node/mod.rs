@@ -7,6 +7,7 @@
 //! | `core` | one core's state, and the messages between cores |
 //! | `order` | the *sequencer*: turns write batches into log entries, and hands committed entries to the shards |
 //! | `raft_core` | state that only core 0 has: the Raft group, the log, checkpoints |
+//! | `archive`, `restore` | write the archive; replay it into a new data directory |
 //! | `peer_dispatch` | maps each RPC from another node to its handler |
 //! | `groups` | partitioning over several Raft groups: splitting a group, and forwarding commands to other groups |
 //! | `cluster` | bootstrap, membership, and RPCs between nodes |
@@ -26,6 +27,7 @@
 //!
 //! Outside this module: sockets (`server`), the in-process client API, and consensus (`raft`).
 
+mod archive;
 mod cluster;
 mod core;
 mod event_loop;
@@ -35,6 +37,8 @@ mod peer_dispatch;
 mod raft_core;
 mod raft_status;
 mod request;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod restore;
 mod script_watch;
 
 pub(crate) use cluster::membership::{BootstrapMode, advertised_address};

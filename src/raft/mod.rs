@@ -38,6 +38,7 @@ mod applier;
 mod codec;
 #[cfg(test)]
 pub mod conformance;
+mod decoder;
 mod fast_path;
 mod force_new_cluster;
 mod group;
@@ -58,6 +59,7 @@ mod types;
 mod wire;
 
 pub use applier::{Applier, CheckpointChunks, CheckpointMeta, VoteStore};
+pub use decoder::{Committed, EntryDecoder, continues_in_next_record, starts_payload};
 pub use force_new_cluster::{RecoveryPlan, SurvivorState};
 pub use group::{
     CurrentVote, Group, GroupOptions, GroupState, GroupStatus, Leadership, Member, MemberProgress,

@@ -7,17 +7,16 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use bytes::Bytes;
 use futures::stream::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 use super::applier::{Applier, CheckpointChunks, CheckpointMeta};
 use super::codec;
-use super::lineage::SplitStep;
+use super::decoder::{Committed, EntryDecoder};
 use super::proposals::Proposals;
 use super::runtime::JoinError;
-use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, TypeConfig};
+use super::types::{Entry, LeaderId, LogId, Node, StoredMembership, TypeConfig};
 use crate::storage::log::Position;
 
 type RaftSnapshotMeta = SnapshotMeta<LeaderId, u64, Node>;
@@ -28,10 +27,7 @@ pub(super) struct StateMachine {
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
     last_applied: Option<LogId>,
-    membership: StoredMembership,
-    /// The fragments collected so far of a large payload that spans several entries. A checkpoint never ends inside
-    /// such a payload.
-    payload_fragments: Vec<Bytes>,
+    decoder: EntryDecoder,
 }
 
 impl StateMachine {
@@ -42,13 +38,12 @@ impl StateMachine {
     pub(super) fn open(applier: Rc<dyn Applier>, proposals: Rc<Proposals>) -> io::Result<Self> {
         let mut machine = StateMachine {
             last_applied: None,
-            membership: StoredMembership::default(),
-            payload_fragments: Vec::new(),
+            decoder: EntryDecoder::default(),
             applier,
             proposals,
         };
         if let Some(checkpoint) = machine.applier.checkpoint() {
-            machine.membership = codec::decode_stored_membership(&checkpoint.membership)?;
+            machine.decoder = EntryDecoder::after_checkpoint(&checkpoint.membership)?;
             machine.last_applied = Some(checkpoint.position.into());
             machine
                 .proposals
@@ -61,39 +56,16 @@ impl StateMachine {
     fn apply_entry(&mut self, entry: Entry, tag: Option<u64>) {
         let position = Position::from(entry.log_id);
         self.last_applied = Some(entry.log_id);
-        if let EntryPayload::Normal(proposal) = &entry.payload
-            && matches!(proposal.part, PayloadPart::First | PayloadPart::Middle)
-        {
-            if proposal.part == PayloadPart::First {
-                self.payload_fragments.clear();
-            }
-            self.payload_fragments.push(proposal.payload.clone());
-            return self.applier.on_fragment(position);
+        let committed = self.decoder.decode(entry);
+        if !matches!(committed, Committed::Fragment) {
+            self.proposals.last_complete_entry.set(self.last_applied);
         }
-        self.proposals.last_complete_entry.set(self.last_applied);
-        let mut parts = std::mem::take(&mut self.payload_fragments);
-        match entry.payload {
-            EntryPayload::Normal(proposal) if proposal.part == PayloadPart::Last => {
-                parts.push(proposal.payload);
-                self.applier.apply(position, tag, parts.concat().into());
-            }
-            EntryPayload::Normal(proposal) if proposal.part == PayloadPart::IdOnly => {
-                self.applier.on_internal_entry(position, None);
-            }
-            EntryPayload::Normal(proposal) => {
-                self.applier.apply(position, tag, proposal.payload);
-            }
-            EntryPayload::Blank => self.applier.on_internal_entry(position, None),
-            EntryPayload::Membership(membership) => {
-                let term = self.membership.log_id().map_or(0, |id| id.leader_id.term);
-                let before = (term, self.membership.membership());
-                let split = SplitStep::from_membership_change(before, entry.log_id, &membership);
-                self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                let stored = codec::encode_stored_membership(&self.membership);
-                match split {
-                    None => self.applier.on_internal_entry(position, Some(stored)),
-                    Some(split) => self.applier.on_split(position, stored, split),
-                }
+        match committed {
+            Committed::Payload(payload) => self.applier.apply(position, tag, payload),
+            Committed::Fragment => self.applier.on_fragment(position),
+            Committed::Internal(membership) => self.applier.on_internal_entry(position, membership),
+            Committed::Split(membership, split) => {
+                self.applier.on_split(position, membership, split)
             }
         }
     }
@@ -104,7 +76,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = CheckpointBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.last_applied, self.membership.clone()))
+        Ok((self.last_applied, self.decoder.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -134,6 +106,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             if let Some(tag) = tag
                 && self
+                    .decoder
                     .membership
                     .nodes()
                     .map(|(id, _)| *id)
@@ -177,9 +150,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed = self.applier.install(checkpoint, chunks).await;
         installed.inspect_err(|error| self.proposals.poison(error))?;
         self.last_applied = meta.last_log_id;
-        self.payload_fragments.clear();
+        self.decoder = EntryDecoder::default();
         self.proposals.last_complete_entry.set(self.last_applied);
-        self.membership = meta.last_membership.clone();
+        self.decoder.membership = meta.last_membership.clone();
         Ok(())
     }
 

@@ -55,8 +55,15 @@ pub fn is_discarding() -> bool {
     !cfg!(feature = "sim") && PENDING_DROPS.load(Ordering::Acquire) > 0
 }
 
-/// Removes the CPU pinning that this thread inherited from a core thread, and lowers its priority.
+/// [Unpins](unpin) this thread, and lowers its priority.
 pub fn lower_priority() {
+    unpin();
+    // SAFETY: only this thread's scheduling changes.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
+}
+
+/// Removes the CPU pinning that this thread inherited from a core thread.
+pub fn unpin() {
     // SAFETY: `set` is plain data of the given size, and only this thread's scheduling changes. The main thread, whose
     // mask is copied, is not pinned.
     unsafe {
@@ -64,7 +71,6 @@ pub fn lower_priority() {
         if libc::sched_getaffinity(libc::getpid(), size_of_val(&set), &mut set) == 0 {
             libc::sched_setaffinity(0, size_of_val(&set), &set);
         }
-        libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS);
     }
 }
 

@@ -50,6 +50,7 @@ pub mod ring;
 mod rlimits;
 #[cfg(not(feature = "sim"))]
 pub mod scratch;
+pub mod signals;
 #[cfg(feature = "sim")]
 pub mod sim;
 #[cfg(test)]
@@ -65,7 +66,7 @@ pub use backend::{Backend, Runtime};
 pub use core_instant::CoreInstant;
 pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
-pub use discard::{defer_to_cores, discard, is_discarding, lower_priority};
+pub use discard::{defer_to_cores, discard, is_discarding, lower_priority, unpin};
 pub use executor::{count_polls, sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
 pub use park::{Doorbell, Parker};

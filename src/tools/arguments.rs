@@ -58,6 +58,10 @@ impl Arguments {
             .ok_or_else(|| format!("{name} is required"))
     }
 
+    pub fn option_names(&self) -> impl Iterator<Item = &str> {
+        self.options.iter().map(|(name, _)| name.as_str())
+    }
+
     pub fn has(&self, name: &str) -> bool {
         self.value(name).is_some()
     }

@@ -12,7 +12,7 @@ use crate::net::resp_client::{Endpoint, Info};
 use crate::storage::backup_store::{BackupMetadata, Location, WRITE_ERROR_PREFIX};
 
 use super::arguments::Arguments;
-use super::export::copy_snapshot;
+use super::export::{abort_uploads_on_signal, copy_snapshot};
 use super::options::{option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
@@ -61,6 +61,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if keep == Some(0) {
         return Err("--keep must be at least 1".into());
     }
+    abort_uploads_on_signal(&arguments.positional[0])?;
     let location = Location::parse(&arguments.positional[0])?;
     let from = arguments.endpoint(from)?;
     let mut attempts = 1..;

@@ -12,8 +12,10 @@ use crate::base::limits::RDB_PART_BYTES;
 use crate::base::slot_set::SlotSet;
 use crate::data::rdb::{Converter, FileReader, Item, RdbDialect, RdbError, TargetServer};
 use crate::net::resp_client::RespClient;
+use crate::rt::signals::before_termination;
 use crate::storage::backup_store::{
-    self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD,
+    self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, abort_open_uploads,
+    is_s3_url,
 };
 
 use super::arguments::Arguments;
@@ -66,10 +68,20 @@ fn define_arguments(command: Command) -> Command {
     )
 }
 
+/// If `target` is in a bucket, makes Ctrl-C and the like abort the upload. Call it before any thread is spawned.
+pub fn abort_uploads_on_signal(target: &str) -> Result<(), String> {
+    match is_s3_url(target.as_ref()) {
+        true => before_termination(abort_open_uploads)
+            .map_err(|error| format!("cannot start a thread: {error}")),
+        false => Ok(()),
+    }
+}
+
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let from = arguments.required("--from")?;
     let (from, path) = (arguments.endpoint(from)?, &arguments.positional[0]);
     let format = parse_format(arguments)?;
+    abort_uploads_on_signal(path)?;
     let Output { target, is_stream } = Output::create(path)?;
     let mut omissions = Omissions::default();
     let mut sources = SnapshotSource::connect_all(&from, arguments, &mut omissions)?;

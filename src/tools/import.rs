@@ -1,6 +1,5 @@
 //! `quorate import`: loads data from files or a live server into a running server or a new data directory.
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,6 +19,7 @@ use super::filter::Filter;
 use super::groups::record_missing_slots;
 use super::input::{Input, open_all};
 use super::loader::Loader;
+use super::new_directory::NewDirectory;
 use super::options::{flag, option, positional, with_two_server_options};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
@@ -127,15 +127,7 @@ pub fn import_into_directory(
 ) -> Result<(), Failure> {
     let with_path = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
     let path = Path::new(directory);
-    if directory.is_empty() {
-        return Err("--dir is empty".into());
-    }
-    let has_existed = path.exists();
-    if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
-        let text =
-            "directory not empty: name a new directory, or import into the running node with --to";
-        return Err(with_path(&text).into());
-    }
+    let new_directory = NewDirectory::check(directory)?;
     let (mut source, filter) = open()?;
     // Put the node's Unix socket in a private temporary directory: its path must be short, and only this user may
     // connect.
@@ -144,7 +136,7 @@ pub fn import_into_directory(
         .tempdir();
     let private = private.map_err(|error| format!("cannot create a temporary folder: {error}"))?;
     let socket = private.path().join("socket").to_string_lossy().into_owned();
-    fs::create_dir_all(path).map_err(|error| with_path(&error))?;
+    new_directory.create()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let node = Node::builder().dir(path).durability(Durability::Low);
     let node = node.cores(cores.saturating_sub(1).max(1));
@@ -163,23 +155,12 @@ pub fn import_into_directory(
     let loaded = load();
     let stopped = node.stop().wait().map_err(|error| with_path(&error));
     if loaded.is_err() {
-        remove_failed_import(path, has_existed);
+        new_directory.clean_up();
     }
     let omissions = loaded?;
     stopped?;
     outln!("start a node with it: quorate --dir {directory}");
     omissions.finish(arguments)
-}
-
-/// Removes what a failed import has written. A directory that existed before the import is kept, with its owner and
-/// mode.
-fn remove_failed_import(directory: &Path, keeps_directory: bool) {
-    for item in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let _ = fs::remove_file(item.path()).or_else(|_| fs::remove_dir_all(item.path()));
-    }
-    if !keeps_directory {
-        let _ = fs::remove_dir(directory);
-    }
 }
 
 /// The source of an import: files that have been validated to the end, or a connected live server.

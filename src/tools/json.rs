@@ -104,7 +104,8 @@ fn push_str(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+/// Writes a JSON string, or `{"hex": ..}` if `bytes` are not UTF-8.
+pub fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
     if bytes.iter().all(is_plain) {
         out.push(b'"');

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `import` | loads files or a live server into a running cluster, or into a new directory | `import.rs` |
 //! | `restore` | loads a backup into a new directory or an empty cluster | `restore.rs` |
+//! | `log`, `restore --until` | search the archive; restore from it | `archive/` |
 //! | `export` | writes a running server's data as an RDB file, or as JSON | `export.rs` |
 //! | `backup` | writes a backup to a folder or bucket, and prunes old ones | `backup.rs` |
 //! | `verify` | validates a file | `verify.rs` |
@@ -33,6 +34,7 @@
 //! Continuous replication is in `features/replicaof/`, and the RDB format in `data/rdb/`.
 
 mod aof;
+mod archive;
 mod arguments;
 mod backup;
 mod bookmark;
@@ -52,6 +54,7 @@ mod link;
 mod loader;
 mod manifest;
 mod manual;
+mod new_directory;
 mod options;
 mod outcome;
 mod output;
@@ -113,6 +116,7 @@ const TOOLS: &[Tool] = &[
     backup::TOOL,
     verify::TOOL,
     restore::TOOL,
+    archive::log::TOOL,
     manual::COMPLETIONS,
     manual::MAN,
     manual::HELP,

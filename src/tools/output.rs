@@ -6,6 +6,7 @@
 use std::fmt;
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::config::redact_arguments;
 
@@ -14,6 +15,8 @@ static ARGS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// The first error from writing to standard output, other than a closed pipe.
 static STDOUT_ERROR: OnceLock<String> = OnceLock::new();
+
+static IS_STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// `println!` for the tools.
 macro_rules! outln {
@@ -43,11 +46,17 @@ pub fn redacted(text: &str) -> String {
 
 pub fn write_stdout(bytes: &[u8]) {
     let mut stdout = stdout().lock();
-    if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush())
-        && error.kind() != ErrorKind::BrokenPipe
-    {
-        STDOUT_ERROR.get_or_init(|| format!("cannot write to standard output: {error}"));
+    if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        IS_STDOUT_CLOSED.store(true, Ordering::Relaxed);
+        if error.kind() != ErrorKind::BrokenPipe {
+            STDOUT_ERROR.get_or_init(|| format!("cannot write to standard output: {error}"));
+        }
     }
+}
+
+/// Whether a write has failed, so that a tool that only prints can stop.
+pub fn is_stdout_closed() -> bool {
+    IS_STDOUT_CLOSED.load(Ordering::Relaxed)
 }
 
 pub fn write_stderr(text: fmt::Arguments<'_>) {

@@ -13,6 +13,7 @@ const BAR_WIDTH: usize = 30;
 
 pub struct Progress {
     label: &'static str,
+    unit: &'static str,
     /// 0 if unknown.
     total_bytes: u64,
     started: Instant,
@@ -24,11 +25,17 @@ impl Progress {
     pub fn start(label: &'static str, total_bytes: u64) -> Progress {
         Progress {
             label,
+            unit: "keys",
             total_bytes,
             started: Instant::now(),
             printed_at: Instant::now(),
             is_terminal: stderr().is_terminal(),
         }
+    }
+
+    /// Counts something other than keys.
+    pub fn counting(self, unit: &'static str) -> Progress {
+        Progress { unit, ..self }
     }
 
     /// Reports the keys and bytes processed so far.
@@ -59,7 +66,11 @@ impl Progress {
 
     fn format_line(&self, keys: u64, bytes: u64) -> String {
         let seconds = self.started.elapsed().as_secs_f64().max(0.001);
-        let rate = format!("{keys} keys, {:.0} per second", keys as f64 / seconds);
+        let rate = format!(
+            "{keys} {}, {:.0} per second",
+            self.unit,
+            keys as f64 / seconds
+        );
         let megabytes = bytes / 1_000_000;
         match self.total_bytes {
             0 => format!("{}: {megabytes} MB, {rate}", self.label),

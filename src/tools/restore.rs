@@ -9,15 +9,16 @@ use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
-use crate::catalog::directory::RESTORED_SLOTS_FILE;
 use crate::net::resp_client::{Endpoint, Reply};
+use crate::storage::archive::GroupFolder;
 use crate::storage::backup_store::{BackupMetadata, Location, missing_slots, parse_slots};
-use crate::storage::log::directory::replace_file;
 
+use super::archive::restore as from_archive;
 use super::arguments::Arguments;
 use super::filter::Filter;
 use super::import::{AuxFields, Source, TIMEOUT, import_into_directory};
 use super::loader::Loader;
+use super::new_directory::NewDirectory;
 use super::options::{option, positional, with_server_options};
 use super::outcome::{ALLOW_PARTIAL, Failure, Omissions};
 use super::output::{errln, outln};
@@ -26,13 +27,16 @@ use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
     name: "restore",
-    summary: "Load a backup into a new data directory or an empty cluster",
+    summary: "Load a backup, or restore an archive to a point in time",
     details: "\
 Loads a backup, with its users and cluster-wide settings. With --dir it creates a data directory: start a node
 on it; others join that node. With --to it fills a running cluster that has no keys, with any number of groups.
 
 The backup of a partitioned cluster is a file for each group. Together they must hold every slot exactly once.
-With --slots, only the keys of those slots are restored, each from the newest backup in the folder that holds it.",
+With --slots, only the keys of those slots are restored, each from the newest backup in the folder that holds it.
+
+With --until or --before-index, it replays an archive-dir into the first data directory of a new cluster. It
+reaches exactly that position, or fails and names the nearest ones.",
     define_arguments,
     run: EntryPoint::Parsed(run),
 };
@@ -44,8 +48,9 @@ fn define_arguments(command: Command) -> Command {
     let backup = "A file (also .gz or .zst), one for each group, - for standard input, or a folder or\n\
                   s3://bucket/folder, of which the newest backup of each group is taken";
     let usage = "quorate restore [OPTIONS] <BACKUP>... --dir <DIRECTORY>\n       \
-                 quorate restore [OPTIONS] <BACKUP>... --to <SERVER>";
-    with_server_options(command.override_usage(usage).args([
+                 quorate restore [OPTIONS] <BACKUP>... --to <SERVER>\n       \
+                 quorate restore [OPTIONS] <ARCHIVE> --dir <DIRECTORY> <--until <TIME>|--before-index <N>>";
+    with_server_options(command.override_usage(usage).args(from_archive::options()).args([
         positional("BACKUP", backup).num_args(1..),
         option("--dir", "DIRECTORY", "The new data directory"),
         option("--to", "SERVER", "A node of the empty cluster"),
@@ -59,6 +64,9 @@ fn define_arguments(command: Command) -> Command {
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let wanted = requested_slots(arguments)?;
+    if from_archive::is_requested(arguments) {
+        return from_archive::run(arguments, wanted);
+    }
     let open = || {
         let mut backups = Vec::new();
         for argument in &arguments.positional {
@@ -80,9 +88,10 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     match (arguments.value("--to"), arguments.value("--dir")) {
         (None, Some(directory)) => {
+            let new_directory = NewDirectory::check(directory)?;
             let recorded = wanted.as_ref().filter(|_| !arguments.has(ALLOW_PARTIAL));
             import_into_directory(arguments, &open, directory, &|target, aux, omissions| {
-                recorded.map_or(Ok(()), |slots| record_restored_slots(directory, slots))?;
+                recorded.map_or(Ok(()), |slots| new_directory.record_slots(slots))?;
                 apply_metadata(target, aux, omissions)
             })
         }
@@ -99,14 +108,6 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         _ => Err("exactly one of --dir and --to is required; see --help".into()),
     }
-}
-
-/// Records the restored slots in the directory, so that `--cluster-recover --as-group` can check that they match the
-/// slots of the group being recovered.
-fn record_restored_slots(directory: &str, slots: &SlotSet) -> Result<(), String> {
-    let text = slots.to_string();
-    replace_file(Path::new(directory), RESTORED_SLOTS_FILE, text.as_bytes())
-        .map_err(|error| format!("{directory}: {error}"))
 }
 
 fn requested_slots(arguments: &Arguments) -> Result<Option<SlotSet>, String> {
@@ -183,6 +184,11 @@ fn locate_backups(
     let location = Location::parse(argument)?;
     let newest = location.plan_restore(wanted, clock::now_ms() / 1000)?;
     if newest.files.is_empty() {
+        if GroupFolder::find_all(&location).is_ok_and(|groups| !groups.is_empty()) {
+            return Err(format!(
+                "{argument} is an archive: add --until TIME, --until latest or --before-index N"
+            ));
+        }
         let qualifier = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
         return Err(format!("{argument}: no backup{qualifier} found"));
     }

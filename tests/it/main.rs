@@ -8,6 +8,7 @@ mod kit;
 
 mod api;
 mod apps;
+mod archive;
 mod clients;
 mod cluster;
 mod command;

@@ -87,6 +87,10 @@ class Release:
     def has_version_2(self) -> bool:
         return self.commit not in ("1d47c92", "1286908")
 
+    @property
+    def has_archive(self) -> bool:
+        return self.has_version_2 and self.commit != "d9f6588"
+
     def write(self, client: Client, prefix: str) -> None:
         workload.random_writes(client, prefix)
         workload.encodings(client, prefix)
@@ -227,6 +231,42 @@ class Release:
             queries += keys_of(client, 1) + keys_of(client, 0)
         self.pack(name, servers, queries, *digests)
 
+    def archive(self) -> None:
+        """Directory 0 is an archive-dir: a base of every type, and a log with all workloads."""
+        with self.server(cores=3) as server:
+            server.start()
+            client = server.connect()
+            workload.oversized(client)
+            self.write(client, "base_")
+            client.run("SAVE")
+            server.stop()
+            server.start("--archive-dir", f"{self.scratch}/archive/0", "--archive-every", "500ms")
+            client = server.connect()
+            self.write(client, "a_")
+            queries = self.contents(client)
+            server.stop()
+        self.pack("archive", [], queries)
+
+    def archive_of_groups(self) -> None:
+        """The same with a split, a move, and transactions over both groups."""
+        settings = f"--archive-dir {self.scratch}/archive-groups/0 --archive-every 500ms"
+        with self.server(settings) as first, self.server(settings) as second:
+            first.start("--keyspace-scope", "cluster")
+            client = first.connect()
+            workload.single_slot_writes(client, "a_")
+            second.start("--join", first.address, "--join-as", "learner")
+            split = f"RAFT SPLIT {HOST}:{second.port} SLOT 8192 FORCE"
+            wait_for("the split", lambda: client.call(*split.split()))
+            await_groups([first, second], 2)
+            client.run("MSET a 1 b 2; RAFT MOVE 0 2000 TO 8192; MULTI; INCR a; INCR b; EXEC")
+            workload.single_slot_writes(client, "b_")
+            time.sleep(3)  # The move ends.
+            queries = [query(client, line) for line in CATALOG]
+            queries += [*keys_of(client, 1), *keys_of(client, 0), query(client, "DBSIZE")]
+            first.stop()
+            second.stop()
+        self.pack("archive-groups", [], queries)
+
     def dumps_and_surface(self) -> None:
         with self.server() as server:
             server.start()
@@ -249,12 +289,18 @@ def main() -> None:
     parser.add_argument("commit")
     parser.add_argument("server", type=Path, help="the release's quorate binary")
     parser.add_argument("--application", type=Path, help="application.rs, built with the release")
+    parser.add_argument("--only-archives", action="store_true")
     args = parser.parse_args()
     out = Path(__file__).resolve().parent / args.commit
     out.mkdir(exist_ok=True)
-    write_examples(args.commit, out / "examples")
     with tempfile.TemporaryDirectory() as scratch:
         release = Release(args.commit, args.server, Path(scratch), out)
+        if release.has_archive:
+            release.archive()
+            release.archive_of_groups()
+        if args.only_archives:
+            return
+        write_examples(args.commit, out / "examples")
         if release.has_catalog:
             if not args.application:
                 parser.error("this release needs --application")

@@ -20,10 +20,10 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ]),
     ("net::", &["http_client resp", "tls", "discovery resp_client"]),
     ("data::", &["acl", "value", "keyspace rdb"]),
-    ("storage::", &["lsm", "log", "checkpoint", "backup_store"]),
+    ("storage::", &["lsm", "log", "checkpoint", "backup_store", "archive"]),
     ("features::", &["changes", "eventual pubsub tracking", "replicaof"]),
     ("node::", &[
-        "raft_status script_watch", "order", "cluster", "groups", "peer_dispatch", "raft_core", "core", "request", "event_loop",
+        "raft_status script_watch", "order", "cluster", "archive groups", "peer_dispatch", "raft_core", "core restore", "request", "event_loop",
     ]),
     ("server::", &["socket", "inprocess", "assembly"]),
     ("api::", &["embed", "http"]),

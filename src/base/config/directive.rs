@@ -15,6 +15,11 @@ pub(super) enum ValueKind {
         min: i64,
         max: i64,
     },
+    /// A time span with units, such as `90s` or `7d`. A bare number other than 0 needs a default unit.
+    Duration {
+        ms_min: u64,
+        default_unit: &'static str,
+    },
     /// A byte size, or a percentage of the available memory such as `5%`.
     MemoryOrPercent,
     /// `yes` or `no`.
@@ -107,6 +112,7 @@ impl Directive {
             ValueKind::Int { min, max } => format!("{min}..{max}"),
             ValueKind::Memory { .. } => "bytes".into(),
             ValueKind::MemoryOrPercent => "bytes, or 0%..100%".into(),
+            ValueKind::Duration { .. } => "duration, such as 30s or 7d".into(),
             ValueKind::Flag => "yes|no".into(),
             ValueKind::Word(choices) => choices.join("|"),
             ValueKind::Text => "text".into(),

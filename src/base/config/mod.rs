@@ -51,6 +51,6 @@ pub use rewrite::replace_file;
 pub use settings::{Config, ConfigChanges, SetError};
 pub use startup::{RecoveryOptions, Startup};
 pub use table::Name;
-pub use typed::{ActiveDefrag, BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
+pub use typed::{ActiveDefrag, ArchivePlan, BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
 pub use value::parse_memory;
 pub use words::split_lines;

@@ -22,7 +22,7 @@ const SECRET_DIRECTIVES: &[&str] = &[
 ];
 
 /// Directives that take URLs: `CONFIG GET` shows them without credentials.
-const URL_DIRECTIVES: &[&str] = &["backup-dir", "discover"];
+const URL_DIRECTIVES: &[&str] = &["archive-dir", "backup-dir", "discover"];
 
 fn contains_name(names: &[&str], name: &[u8]) -> bool {
     let mut names = names.iter();

@@ -53,6 +53,16 @@ pub struct BackupPlan {
     pub keep: usize,
 }
 
+/// The settings of the archive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ArchivePlan {
+    /// A directory, or an S3 bucket and prefix.
+    pub destination: String,
+    pub interval_ms: u64,
+    /// 0 retains everything.
+    pub keep_ms: u64,
+}
+
 /// When defragmentation runs, and how much time it takes.
 #[derive(Debug, Clone, Copy)]
 pub struct ActiveDefrag {
@@ -153,6 +163,20 @@ impl Config {
             true => 0,
             false => self.int_value(Name::ChangeFeedSize) as u64,
         }
+    }
+
+    /// `None` without `archive-dir`.
+    pub fn archive_plan(&self) -> Option<ArchivePlan> {
+        let duration_ms = |name| match self.value(name) {
+            Value::Duration(ms, _) => *ms,
+            _ => unreachable!("{name:?} is a duration"),
+        };
+        let destination = self.text_value(Name::ArchiveDir);
+        (!destination.is_empty()).then(|| ArchivePlan {
+            destination: destination.into(),
+            interval_ms: duration_ms(Name::ArchiveEvery),
+            keep_ms: duration_ms(Name::ArchiveKeep),
+        })
     }
 
     /// The backup schedule; `None` if backups are disabled.

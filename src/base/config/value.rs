@@ -14,6 +14,8 @@ pub(super) enum Value {
     /// An integer, or a size in bytes.
     Int(i64),
     Flag(bool),
+    /// Milliseconds, and the text as it was given.
+    Duration(u64, String),
     /// A percentage of the available memory.
     Percent(u8),
     /// One of the directive's keywords.
@@ -36,7 +38,7 @@ impl Value {
             Value::Flag(value) => yes_no(*value).into(),
             Value::Percent(share) => format!("{share}%"),
             Value::Word(word) => (*word).into(),
-            Value::Text(text) => text.clone(),
+            Value::Text(text) | Value::Duration(_, text) => text.clone(),
             Value::Bytes(bytes) => words::to_text(bytes),
             Value::List(items) => items.join(" "),
             Value::Durability(level) => level.to_string(),
@@ -55,7 +57,7 @@ impl Value {
             {
                 vec![format_memory(*bytes as u64)]
             }
-            Value::Text(text) => vec![words::quote(text)],
+            Value::Text(text) | Value::Duration(_, text) => vec![words::quote(text)],
             Value::Bytes(bytes) => vec![words::quote(bytes)],
             Value::KeyspaceEvents(events) => vec![words::quote(events.to_string())],
             Value::List(lines) if matches!(kind, ValueKind::Lines) => lines.clone(),
@@ -203,12 +205,33 @@ fn parse_single_argument(kind: ValueKind, word: &str) -> Result<Value, String> {
         ValueKind::Endpoint if !word.is_empty() && parse_endpoint(word).is_none() => {
             Err("argument must be host:port, with a host name or an IPv4 address".into())
         }
+        ValueKind::Duration {
+            ms_min,
+            default_unit,
+        } => match parse_duration_ms(word, default_unit) {
+            Some(ms) if ms >= ms_min => Ok(Value::Duration(ms, word.into())),
+            Some(_) => Err(format!("argument must be at least {ms_min}ms")),
+            None => Err("argument must be a duration with a unit, such as 30s, 12h or 7d".into()),
+        },
         ValueKind::Permissions => match u32::from_str_radix(word, 8) {
             Ok(0..=0o777) => Ok(Value::Text(word.into())),
             _ => Err("argument must be an octal value between 0 and 777".into()),
         },
         _ => Ok(Value::Text(word.into())),
     }
+}
+
+fn parse_duration_ms(word: &str, default_unit: &str) -> Option<u64> {
+    let unit = if word.parse::<f64>().is_ok() {
+        default_unit
+    } else {
+        ""
+    };
+    humantime::parse_duration(&format!("{word}{unit}"))
+        .ok()?
+        .as_millis()
+        .try_into()
+        .ok()
 }
 
 fn check_range(value: i64, min: i64, max: i64) -> Result<Value, String> {

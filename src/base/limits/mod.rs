@@ -31,6 +31,7 @@
 //! - The *cluster version* is the level of features and formats that all members support.
 
 mod apply;
+mod archive;
 mod descriptors;
 mod disk;
 mod eventual;
@@ -48,6 +49,7 @@ mod scripts;
 mod snapshot;
 
 pub use apply::*;
+pub use archive::*;
 pub use descriptors::*;
 pub use disk::*;
 pub use eventual::*;

@@ -190,6 +190,7 @@ pub fn render_prometheus(snapshot: &MetricsSnapshot) -> String {
     write_raft_group_metrics(&mut page, &snapshot.cluster);
     write_disk_metrics(&mut page, snapshot);
     write_backup_metrics(&mut page, snapshot);
+    write_archive_metrics(&mut page, snapshot);
     write_command_metrics(&mut page, snapshot);
     write_database_metrics(&mut page, snapshot);
     write_histograms(&mut page, snapshot);
@@ -426,8 +427,30 @@ fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
         ("future_files", "Backups in backup-dir that are dated in the future.", backup.future_dated_files),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
     ];
-    for (name, help, value) in gauges {
-        let name = format!("quorate_backup_{name}");
+    write_prefixed_gauges(page, "quorate_backup_", &gauges);
+}
+
+fn write_archive_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
+    let Some(archive) = &snapshot.persistence.archive else {
+        return;
+    };
+    #[rustfmt::skip]
+    let gauges = [
+        ("lag_seconds", "Age of the newest state that the archive can restore.", archive.lag_s(&snapshot.server)),
+        ("interval_seconds", "The archive-every setting.", archive.interval_ms.div_ceil(1000)),
+        ("last_index", "The last archived log entry.", archive.last_index),
+        ("last_base_timestamp_seconds", "Unix time of the newest base; 0: none.", archive.base_ms / 1000),
+        ("gaps", "Gaps that this group's archive has ever had.", archive.gap_count),
+        ("last_gap_timestamp_seconds", "Unix time at which the last gap ended; 0: none.", archive.last_gap_ms / 1000),
+        ("last_status", "0 while this node fails to read or write the archive, else 1.", archive.error.is_none().into()),
+        ("writer", "Whether this node writes the archive.", archive.is_writer.into()),
+    ];
+    write_prefixed_gauges(page, "quorate_archive_", &gauges);
+}
+
+fn write_prefixed_gauges(page: &mut MetricsWriter, prefix: &str, gauges: &[(&str, &str, u64)]) {
+    for &(name, help, value) in gauges {
+        let name = format!("{prefix}{name}");
         page.write_family_header(&name, GAUGE, help);
         page.write_sample(&name, &[], value);
     }

@@ -41,8 +41,8 @@ pub use info::{format_human_bytes, has_keyspace_section, needs_command_stats, re
 pub use iteration::IterationBudget;
 pub use rate::{Rate, Rates};
 pub use snapshot::{
-    BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, MetricsSnapshot,
-    PersistenceInfo, ServerInfo, StatsInfo, redis_mode,
+    ArchiveInfo, BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo,
+    MetricsSnapshot, PersistenceInfo, ServerInfo, StatsInfo, redis_mode,
 };
 pub use stages::{Stage, StageLatencies};
 pub use timing::{Timing, short_request_bytes_max};

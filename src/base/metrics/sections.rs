@@ -211,6 +211,33 @@ pub(super) fn write_persistence(snapshot: &MetricsSnapshot, lines: &mut InfoWrit
                 backup.error.as_deref().unwrap_or_default(),
             );
     }
+    write_archive(snapshot, lines);
+}
+
+fn write_archive(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    let Some(archive) = &snapshot.persistence.archive else {
+        return;
+    };
+    lines
+        .add_flag("archive_writer", archive.is_writer)
+        .add("archive_lag_seconds", archive.lag_s(&snapshot.server))
+        .add(
+            "archive_interval_seconds",
+            archive.interval_ms.div_ceil(1000),
+        )
+        .add("archive_last_index", archive.last_index)
+        .add("archive_last_time", archive.complete_ms / 1000)
+        .add("archive_last_base_time", archive.base_ms / 1000)
+        .add("archive_gaps", archive.gap_count)
+        .add("archive_last_gap_time", archive.last_gap_ms / 1000)
+        .add(
+            "archive_last_status",
+            if archive.error.is_some() { "err" } else { "ok" },
+        )
+        .add(
+            "archive_error",
+            archive.error.as_deref().unwrap_or_default(),
+        );
 }
 
 pub(super) fn write_stats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {

@@ -183,6 +183,34 @@ pub struct PersistenceInfo {
     pub is_disk_stalled: bool,
     /// Present if scheduled backups are configured.
     pub backup: Option<BackupInfo>,
+    /// Present with `archive-dir`.
+    pub archive: Option<ArchiveInfo>,
+}
+
+/// The archive of this node's group, as the node last saw it. Times are Unix ms, and 0 if there is none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ArchiveInfo {
+    pub is_writer: bool,
+    pub last_index: u64,
+    /// The last time that can be restored.
+    pub complete_ms: u64,
+    pub base_ms: u64,
+    pub gap_count: u64,
+    pub last_gap_ms: u64,
+    pub interval_ms: u64,
+    pub error: Option<String>,
+}
+
+impl ArchiveInfo {
+    /// Counts from the node's start while it knows of nothing restorable.
+    pub(super) fn lag_s(&self, server: &ServerInfo) -> u64 {
+        let since_ms = if self.complete_ms > 0 {
+            self.complete_ms
+        } else {
+            server.started_ms
+        };
+        (server.now_us / 1000).saturating_sub(since_ms) / 1000
+    }
 }
 
 /// Backups that a node makes on a schedule.

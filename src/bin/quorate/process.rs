@@ -12,9 +12,10 @@ use quorate::base::layout::Layout;
 use quorate::command;
 use quorate::net::tls::HandshakeThreadHandle;
 use quorate::node;
+use quorate::rt::signals::BlockedSignals;
 use quorate::rt::{self, CountingAllocator};
 use quorate::server::socket::{Listening, Service};
-use quorate::storage::lsm;
+use quorate::storage::{abort_open_uploads, lsm};
 use quorate::tools;
 
 use crate::mimalloc;
@@ -88,7 +89,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     // Startup is complete after `cores + 1` steps: each core opens its listeners, and this thread writes the pid file.
     let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
     // A dedicated thread handles signals. All other threads inherit the blocked mask.
-    let signals = block_signals();
+    let signals = BlockedSignals::block([libc::SIGTERM, libc::SIGINT, libc::SIGHUP]);
     log_startup_summary(&config, layout, &cpus, &listening);
     if let Some(http) = &http {
         tracing::info!("HTTP on {http}");
@@ -109,7 +110,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let stop_now = running.immediate_stopper();
     let handle_signals = move || {
         let wait_for_stop_signal = || {
-            while wait_for_signal(&signals) == libc::SIGHUP {
+            while signals.wait() == libc::SIGHUP {
                 // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
                 handshakes.iter().for_each(HandshakeThreadHandle::reload);
             }
@@ -126,7 +127,9 @@ fn run(config: Config) -> Result<(), Fatal> {
     waiting.map_err(|error| {
         Fatal::Setup(format!("cannot start the signal handler thread: {error}"))
     })?;
-    running.wait()?;
+    let result = running.wait();
+    abort_open_uploads();
+    result?;
     tracing::info!("stopped");
     Ok(())
 }
@@ -157,26 +160,4 @@ fn log_startup_summary(config: &Config, layout: Layout, cpus: &[usize], listenin
     for notice in config.notices() {
         tracing::warn!("{notice}");
     }
-}
-
-/// Blocks SIGTERM, SIGINT and SIGHUP, so that only [`wait_for_signal`] receives them.
-fn block_signals() -> libc::sigset_t {
-    // SAFETY: `sigemptyset` initializes the set before it is used; only this thread's mask changes.
-    unsafe {
-        let mut set: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&mut set);
-        libc::sigaddset(&mut set, libc::SIGTERM);
-        libc::sigaddset(&mut set, libc::SIGINT);
-        libc::sigaddset(&mut set, libc::SIGHUP);
-        libc::pthread_sigmask(libc::SIG_BLOCK, &set, std::ptr::null_mut());
-        set
-    }
-}
-
-/// Blocks until a signal arrives, and returns its number.
-fn wait_for_signal(set: &libc::sigset_t) -> i32 {
-    let mut signal = 0;
-    // SAFETY: `block_signals` initialized the set; the signal's number is written to a local.
-    unsafe { libc::sigwait(set, &mut signal) };
-    signal
 }

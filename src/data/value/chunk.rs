@@ -22,7 +22,7 @@
 //! | 10 value part | value id u64, part number u32 (big-endian, from 1), length u64, bytes of the serialized value |
 //! | 11 value end | value id u64, part count u32 |
 //!
-//! Kinds 9 to 11 stand for one entry with a large value, and may span chunks. They are neither stored nor sent. A shard
+//! Kinds 9 to 11 stand for one entry with a large value, and may span chunks. Only the archive stores them. A shard
 //! writes the parts in any order, among other records (`parts/mod.rs`). A reader of a checkpoint gets them in order,
 //! with nothing in between, and with the value's length.
 //!

@@ -17,6 +17,7 @@
 //! | `resolve` | resolves a host name |
 //! | `heartbeat` | sends heartbeats for a leader whose core is busy |
 //! | `discard` | frees large allocations in the background |
+//! | `archive`, `archive-base` | write the archive |
 //! | `changes` | writes the change feed (change data capture) |
 //!
 //! A cluster member accepts clients without waiting for its whole log to be applied, because it may need a leader to
@@ -365,6 +366,14 @@ impl CoreStartParams {
             cores_with_connections: self.cores_with_connections,
         };
         let result = running.run().await;
+        if let Some(archive) = running
+            .engine
+            .raft
+            .as_ref()
+            .and_then(|raft| raft.archive.clone())
+        {
+            running.ring.drive(archive.stop()).await;
+        }
         rt::blocking::shutdown();
         let fault = running.engine.fatal_error();
         let fault = fault.map(|what| Fatal::Setup(what.to_string()));

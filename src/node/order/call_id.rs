@@ -62,7 +62,7 @@ impl CallId {
 
 /// What a replica needs, besides the writes, to compute a call's replies.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct CallMarker<'a> {
+pub struct CallMarker<'a> {
     pub id: CallId,
     pub request_flags: u8,
     pub command_flags: &'a [u8],

@@ -20,6 +20,10 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::base::legacy;
+use crate::command::group_split::{ACQUIRE_SLOTS_ID, RELEASE_SLOTS_ID};
+use crate::command::handover::{AWAIT_SLOTS_ID, FREEZE_SLOTS_ID};
+use crate::command::mutation;
+use crate::raft::SplitStep;
 
 const VERSION: u8 = 2;
 
@@ -57,6 +61,27 @@ pub fn build_single_batch_entry(mut buffer: Vec<u8>, id: BatchId, now_ms: u64, s
     write_entry_header(&mut buffer, now_ms, seed, 1);
     write_batch_header(&mut buffer[ENTRY_HEADER_BYTES..], id, length);
     Bytes::from(buffer)
+}
+
+/// Builds an entry that no leader has proposed, and whose random seed is 0.
+pub fn of_internal_commands(commands: &[u8], now_ms: u64) -> Bytes {
+    let mut writer = EntryWriter::new(commands.len(), 1);
+    writer.push(LEADER_BATCH_ID, commands);
+    writer.finish(now_ms, 0)
+}
+
+/// What the shards apply for a split entry or a fork entry.
+pub fn for_split(split: &SplitStep, now_ms: u64) -> Bytes {
+    let (mut command, slot) = (Vec::new(), split.group.to_string());
+    let epoch = split.epoch.map(|epoch| epoch.to_string());
+    let (id, arguments) = match (&epoch, split.is_fork) {
+        (None, false) => (RELEASE_SLOTS_ID, vec![slot.as_bytes()]),
+        (None, true) => (ACQUIRE_SLOTS_ID, vec![slot.as_bytes()]),
+        (Some(epoch), false) => (FREEZE_SLOTS_ID, vec![slot.as_bytes(), epoch.as_bytes()]),
+        (Some(epoch), true) => (AWAIT_SLOTS_ID, vec![slot.as_bytes(), epoch.as_bytes()]),
+    };
+    mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &arguments);
+    of_internal_commands(&command, now_ms)
 }
 
 /// Collects batches into one entry.

@@ -49,10 +49,8 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::LEADER_REQUEST_RETRY_MS;
-use crate::command::group_split::{ACQUIRE_SLOTS_ID, RELEASE_SLOTS_ID};
-use crate::command::handover::{AWAIT_SLOTS_ID, FREEZE_SLOTS_ID};
+use crate::command::Rng;
 use crate::command::lua;
-use crate::command::{Rng, mutation};
 use crate::data::keyspace::{ScanOrderRange, VictimSearch, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{SplitStep, group_of};
@@ -208,17 +206,6 @@ impl Sequencer {
     /// once: the parent group releases the slots, and the new group (`is_fork`) acquires them. Otherwise the parent
     /// freezes the slots, and the new group waits for their handover.
     pub fn on_split(&self, position: Position, split: &SplitStep) {
-        let (mut command, slot) = (Vec::new(), split.group.to_string());
-        let epoch = split.epoch.map(|epoch| epoch.to_string());
-        let (id, arguments) = match (&epoch, split.is_fork) {
-            (None, false) => (RELEASE_SLOTS_ID, vec![slot.as_bytes()]),
-            (None, true) => (ACQUIRE_SLOTS_ID, vec![slot.as_bytes()]),
-            (Some(epoch), false) => (FREEZE_SLOTS_ID, vec![slot.as_bytes(), epoch.as_bytes()]),
-            (Some(epoch), true) => (AWAIT_SLOTS_ID, vec![slot.as_bytes(), epoch.as_bytes()]),
-        };
-        mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &arguments);
-        let mut writer = entry::EntryWriter::new(command.len(), 1);
-        writer.push(entry::LEADER_BATCH_ID, &command);
         let mut state = self.state.borrow_mut();
         if split.is_fork {
             state.on_moved_to_new_group();
@@ -226,7 +213,7 @@ impl Sequencer {
         state.schedule.status_polled_ms = 0;
         // The command ignores the entry's timestamp and random seed, so these need not be equal on all replicas.
         let now_ms = state.leader_clock.now_ms();
-        state.on_committed(position, None, writer.finish(now_ms, 0));
+        state.on_committed(position, None, entry::for_split(split, now_ms));
         drop(state);
         self.parker.notify();
     }

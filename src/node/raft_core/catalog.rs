@@ -221,6 +221,9 @@ impl RaftCore {
         if let Some(groups) = &self.groups {
             groups.on_catalog_change(catalog.clone());
         }
+        if let Some(archive) = &self.archive {
+            archive.set_slots(catalog.owned_slots());
+        }
         self.apply_catalog_memory(catalog);
         self.sequencer.set_min_durability(catalog.min_durability());
         self.sequencer.set_eviction_allowed(

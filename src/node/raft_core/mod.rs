@@ -38,9 +38,9 @@ mod timed_log;
 mod view;
 
 pub use catalog::catalog_of_witness;
-pub use recover::recover;
 #[cfg(feature = "sim")]
 pub use recover::recover_with_storage;
+pub use recover::{recover, start_cluster_from_checkpoint};
 pub use saves::SaveKind;
 pub use start::{KEY_HASH_SEED, configured_backend, release_store, start_raft, stop_raft};
 #[cfg(feature = "sim")]
@@ -62,6 +62,7 @@ use crate::base::limits::{
 use crate::base::metrics::PersistenceInfo;
 use crate::command::lua;
 use crate::features::pubsub::Relay;
+use crate::node::archive::ArchiveSource;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::Cluster;
@@ -100,6 +101,8 @@ pub struct RaftCore {
     /// `Some` whenever `cluster` is.
     pub groups: Option<Rc<Groups>>,
     pub cluster_id: Rc<ClusterId>,
+    /// `None` without `archive-dir`.
+    pub archive: Option<Rc<ArchiveSource>>,
     pub digests: Rc<DigestChecker>,
     pub catalog_proposer: CatalogProposer,
     pub memory_limits: MemoryLimits,
@@ -159,6 +162,9 @@ impl RaftCore {
     /// Applies the settings that can change at runtime.
     pub fn configure(&self, config: &Config) {
         self.apply_maxmemory(config);
+        if let Some(archive) = &self.archive {
+            archive.configure(config);
+        }
         self.sequencer
             .set_no_quorum_timeout(NoQuorumTimeout(config.no_quorum_timeout_ms()));
         lua::set_slow_script_threshold_ms(config.slow_script_ms());
@@ -208,6 +214,9 @@ impl RaftCore {
 
     /// Periodic work, about ten times a second. A checkpoint starts once the log has grown by `log_bytes_max`.
     pub fn tick(&self, log_bytes_max: u64) {
+        if let Some(archive) = &self.archive {
+            archive.tick(self);
+        }
         self.checkpoint_when_due(match self.group.is_witness() {
             true => log_bytes_max.min(WITNESS_LOG_BYTES),
             false => log_bytes_max,
@@ -390,6 +399,7 @@ impl RaftCore {
             log_failure: self.group.failure().or_else(|| self.log.disk_full_reason()),
             is_disk_stalled: self.group.is_disk_stalled(),
             backup: None,
+            archive: self.archive.as_ref().map(|archive| archive.info()),
         }
     }
 }

@@ -27,13 +27,13 @@ use crate::node::cluster::probe::{self, LogEnd};
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::{GROUP_MAP_KEY, fence};
 use crate::node::order::entry;
-use crate::raft::{CheckpointMeta, Member, SurvivorState, Transport, display_term};
+use crate::raft::{CheckpointMeta, Member, RecoveryPlan, SurvivorState, Transport, display_term};
 use crate::rt::{Doorbell, Runtime, backend};
 use crate::storage::backup_store::parse_slots;
 use crate::storage::checkpoint::Store;
-use crate::storage::log::Position;
 use crate::storage::log::directory::DirectoryLock;
 use crate::storage::log::meta::MetaStore;
+use crate::storage::log::{self, Position};
 
 use super::migration::migrate;
 use super::recover_group::GroupRecovery;
@@ -58,25 +58,76 @@ pub fn recover(config: &Config, recovery: &RecoveryOptions) -> Result<String, Fa
     let version = catalog::directory::stored_version(directory).unwrap_or(catalog::version::FIRST);
     let restored = restored_slots(directory)?;
     let store = Arc::new(Store::open(&directory.join("checkpoint"))?);
+    run_offline(config, async {
+        let (log, may_have_lost_entries) = open_log(config, &store)?;
+        let meta = Rc::new(MetaStore::open(&directory.join("meta"))?);
+        let storage = PersistentState {
+            log: migrate(log, &meta, directory).await?,
+            may_have_lost_entries,
+            meta,
+            store,
+            log_backend: "",
+        };
+        recover_with_storage(config, storage, recovery, version, restored).await
+    })
+}
+
+/// Runs `work` on this thread, with a runtime as a core has it.
+fn run_offline<T>(
+    config: &Config,
+    work: impl Future<Output = Result<T, Fatal>>,
+) -> Result<T, Fatal> {
     let doorbell =
         Doorbell::new().map_err(|error| Fatal::Setup(format!("cannot start: {error}")))?;
     let start = |backend| Runtime::new(backend, doorbell.clone());
     let runtime =
         backend::start_with_fallback(configured_backend(config), start).map_err(Fatal::Setup)?;
-    runtime.run(async |ring| {
-        let recover = async {
-            let (log, may_have_lost_entries) = open_log(config, &store)?;
-            let meta = Rc::new(MetaStore::open(&directory.join("meta"))?);
-            let storage = PersistentState {
-                log: migrate(log, &meta, directory).await?,
-                may_have_lost_entries,
-                meta,
-                store,
-                log_backend: "",
-            };
-            recover_with_storage(config, storage, recovery, version, restored).await
+    runtime.run(async |ring| ring.drive(work).await)
+}
+
+/// Makes a directory that has only a checkpoint, at `index` of term 0, the only member of a new cluster in `epoch`.
+///
+/// # Errors
+/// On a disk error.
+pub fn start_cluster_from_checkpoint(config: &Config, index: u64, epoch: u32) -> Result<(), Fatal> {
+    run_offline(config, async {
+        let directory = config.dir();
+        // The log gets one entry, and a segment of the default size takes long to prepare.
+        let options = log::Options {
+            segment_bytes: 1 << 20,
+            ..log::Options::default()
         };
-        ring.drive(recover).await
+        let (log, _) = log::open(
+            &directory.join("log"),
+            log::Backend::Segment,
+            options,
+            &mut |_| {},
+        )?;
+        let meta = Rc::new(MetaStore::open(&directory.join("meta"))?);
+        let member = membership::local_member(&meta, config, None).await?;
+        let write = async {
+            let checkpoint = CheckpointMeta {
+                position: Position {
+                    index,
+                    ..Position::default()
+                },
+                membership: Default::default(),
+            };
+            let plan = RecoveryPlan {
+                group: 0,
+                epoch,
+                payload: None,
+            };
+            let survivor = SurvivorState::read(&*log, Some(&checkpoint)).await?;
+            survivor
+                .force_new_cluster(&*log, &MetaVoteStore(meta.clone()), &member, plan)
+                .await?;
+            membership::reset_identity(&meta, member.id, None).await?;
+            log.close().await
+        };
+        write
+            .await
+            .map_err(|error| Fatal::io("writing", directory, error))
     })
 }
 

@@ -34,7 +34,7 @@ use crate::node::cluster::cluster_id;
 use crate::node::cluster::view::MemberView;
 use crate::node::groups::load_stored_map;
 use crate::node::groups::survey::ClusterSurvey;
-use crate::node::order::entry::{self, EntryWriter};
+use crate::node::order::entry;
 use crate::raft::{
     EPOCH_MAX, Member, RecoveryPlan, SplitTarget, SurvivorState, Transport, epoch_of, group_of,
 };
@@ -306,14 +306,14 @@ impl GroupRecovery {
     /// The group's id, epoch and first log entry after the recovery. `written_ms` is the time of the log's last entry.
     pub fn recovery_plan(&self, written_ms: Option<u64>) -> RecoveryPlan {
         let commands = self.encode_recovery_commands();
-        let mut writer = EntryWriter::new(commands.len(), 1);
-        writer.push(entry::LEADER_BATCH_ID, &commands);
+
         RecoveryPlan {
             group: self.group,
             epoch: self.next_epoch(),
             // The recovery commands use neither the entry's timestamp nor its random seed.
-            payload: (!commands.is_empty())
-                .then(|| writer.finish(written_ms.unwrap_or_else(clock::now_ms), 0)),
+            payload: (!commands.is_empty()).then(|| {
+                entry::of_internal_commands(&commands, written_ms.unwrap_or_else(clock::now_ms))
+            }),
         }
     }
 

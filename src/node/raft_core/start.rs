@@ -21,6 +21,7 @@ use crate::base::limits::WITNESS_SEGMENT_BYTES;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::net::discovery::PeerDiscovery;
+use crate::node::archive::ArchiveSource;
 use crate::node::cluster::access_reports::AccessReports;
 use crate::node::cluster::acks::AckWaiters;
 use crate::node::cluster::bootstrap::BootstrapPromise;
@@ -231,8 +232,7 @@ pub async fn start_raft_with_storage(
     let (entries, network) = (log.clone(), transport.clone());
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
-    let acks = AckWaiters::new(group.clone(), log.clone(), transport.clone());
-    let acks = Rc::new(acks);
+    let acks: Rc<_> = AckWaiters::new(group.clone(), log.clone(), transport.clone()).into();
     let discovery = start_discovery(config, &address)?;
     let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
     let digests = Rc::new(DigestChecker::new(layout.shards));
@@ -268,6 +268,7 @@ pub async fn start_raft_with_storage(
         state_machine,
         groups: dispatcher.map(PeerDispatcher::start_groups),
         cluster,
+        archive: None,
         cluster_id,
         digests,
         catalog_proposer,
@@ -285,7 +286,7 @@ pub async fn start_raft_with_storage(
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
     };
-    Ok(raft.finish_startup(config))
+    raft.finish_startup(config)
 }
 
 /// Records in the meta store that a crash may have lost log entries, then clears the log's own marker of that loss.
@@ -302,11 +303,23 @@ async fn record_log_loss(
 }
 
 impl RaftCore {
-    /// Applies the settings and starts the periodic fsync of the log.
-    fn finish_startup(self, config: &Config) -> RaftCore {
+    /// Applies the settings, and starts the archive and the periodic fsync of the log.
+    fn finish_startup(mut self, config: &Config) -> Result<RaftCore, Fatal> {
+        let (storage, rpc) = (
+            (&self.log, &self.state_machine.store),
+            self.cluster.as_ref().map(|cluster| cluster.rpc.clone()),
+        );
+        self.archive = ArchiveSource::start(
+            config,
+            &self.group,
+            storage,
+            &self.sequencer,
+            &self.cluster_id,
+            rpc,
+        )?;
         self.configure(config);
         self.spawn_periodic_sync();
-        self
+        Ok(self)
     }
 }
 

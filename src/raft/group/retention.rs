@@ -8,6 +8,8 @@
 //! A follower does not know the others' progress, and purges up to its checkpoint. If it becomes leader, it sends a
 //! checkpoint to nodes that need purged entries.
 //!
+//! Within the same limit, any node retains the entries that are not archived yet: see [`Group::retain_log_from`].
+//!
 //! A node that is short of disk space retains nothing: see [`Group::reclaim_log`].
 
 use std::cell::{Cell, RefCell};
@@ -34,6 +36,8 @@ pub(super) struct Retention {
     completed_count: Cell<u64>,
     /// A task of [`Group::reclaim_log`] is running.
     is_reclaiming: Cell<bool>,
+    /// See [`Group::retain_log_from`].
+    first_retained_index: Cell<Option<u64>>,
 }
 
 /// The purge bounds of a completed checkpoint.
@@ -74,6 +78,14 @@ impl Retention {
 }
 
 impl Group {
+    /// Retains the entries from `index` on, as for a lagging follower.
+    pub fn retain_log_from(&self, index: u64) {
+        self.vote_state
+            .retention
+            .first_retained_index
+            .set(Some(index));
+    }
+
     /// Starts purging the log up to `index`, the end of a checkpoint, in the background. Entries that followers need
     /// are kept.
     pub(super) async fn start_purge(&self, index: u64) {
@@ -170,7 +182,16 @@ impl Group {
         let is_newest = || self.vote_state.retention.is_newest(checkpoint);
         let mut purged = 0;
         while is_newest() && !self.is_stopping.get() {
-            let upto = index.min(self.min_matched_index()).max(forced_purge_index);
+            let retained = self
+                .vote_state
+                .retention
+                .first_retained_index
+                .get()
+                .unwrap_or(u64::MAX);
+            let upto = index
+                .min(self.min_matched_index())
+                .min(retained.saturating_sub(1))
+                .max(forced_purge_index);
             // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
             if upto > purged && self.raft.core().trigger().purge_log(upto).await.is_err() {
                 return;

@@ -5,7 +5,7 @@
 //! characters such as `ü`, `~` and `%` in the key itself, so listing, reading and removing also try that legacy
 //! spelling.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +14,11 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::{Path as Key, PathPart};
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayloadMut, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::runtime::{self, Runtime};
 
 use crate::base::config::redact;
 
-use super::file::BackupWriter;
 use super::transport::Transport;
 use super::{Listing, S3_SCHEME};
 
@@ -30,19 +29,15 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The idle timeout of a download.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The size of every multipart upload part but the last: Cloudflare R2 requires equal parts. One part is buffered in
-/// memory. A file's length is not known in advance, so this size limits a file to 880 GB.
-const UPLOAD_PART_BYTES: usize = 84 << 20;
-const UPLOAD_PARTS_MAX: usize = 10_000;
-
-/// An upload part is buffered in blocks of this size, so that a small file takes little memory.
-const BUFFER_BLOCK_BYTES: usize = 1 << 20;
+/// The timeout of a listing with all its pages.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub struct Bucket {
     name: String,
-    store: AmazonS3,
+    pub(super) store: AmazonS3,
+    pub(super) transport: Transport,
     /// A single-threaded runtime that runs only while a caller blocks on it.
-    runtime: Runtime,
+    pub(super) runtime: Runtime,
 }
 
 impl Bucket {
@@ -63,11 +58,13 @@ impl Bucket {
             ..RetryConfig::default()
         };
         let store = AmazonS3Builder::from_env().with_bucket_name(name);
+        let transport = Transport::from_env();
         let store = store
             .with_retry(retry)
-            .with_http_connector(Transport::from_env());
+            .with_http_connector(transport.clone());
         Ok(Arc::new(Bucket {
             name: name.into(),
+            transport,
             store: store
                 .build()
                 .map_err(|error| with_context(&format_error(&error)))?,
@@ -93,7 +90,10 @@ impl Bucket {
 
     fn list_prefix(&self, prefix: &Key) -> Result<Listing, String> {
         let listed = self.store.list_with_delimiter(Some(prefix));
-        let listed = self.runtime.block_on(listed);
+        let listed = self
+            .runtime
+            .block_on(async { tokio::time::timeout(LIST_TIMEOUT, listed).await });
+        let listed = listed.map_err(|_| "the listing has timed out")?;
         let listed = listed.map_err(|error| format_error(&error))?;
         let folders = listed.common_prefixes.iter();
         let folders = folders.filter_map(|item| Some((item.filename()?.into(), 0)));
@@ -110,7 +110,7 @@ impl Bucket {
         removed.map_err(|error| format_error(&error))
     }
 
-    pub fn start_download(self: Arc<Self>, folder: &str, name: &str) -> Result<Download, String> {
+    pub fn start_download(self: Arc<Self>, folder: &str, name: &str) -> io::Result<Download> {
         use object_store::Error::{NotFound, PermissionDenied};
         let get = |key: &Key| self.runtime.block_on(self.store.get(key));
         let found = match (get(&object_key(folder, name)), legacy_key(folder, name)) {
@@ -121,22 +121,17 @@ impl Bucket {
             (found, _) => found,
         };
         Ok(Download {
-            stream: found.map_err(|error| format_error(&error))?.into_stream(),
+            stream: found.map_err(to_io_error)?.into_stream(),
             chunk: Bytes::new(),
             bucket: self,
         })
     }
 
-    pub fn start_upload(self: &Arc<Self>, folder: &str, name: &str) -> Result<Upload, String> {
-        let key = object_key(folder, name);
-        let upload = self.runtime.block_on(self.store.put_multipart(&key));
-        Ok(Upload {
-            upload: upload.map_err(|error| format_error(&error))?,
-            part: new_part_buffer(),
-            part_count: 0,
-            is_finished: false,
-            bucket: self.clone(),
-        })
+    pub fn put(&self, folder: &str, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+        let stored = self
+            .runtime
+            .block_on(self.store.put(&object_key(folder, name), bytes.into()));
+        stored.map(drop).map_err(|error| format_error(&error))
     }
 }
 
@@ -149,13 +144,17 @@ fn format_error(error: &object_store::Error) -> String {
     Vec::from_iter(text.split_whitespace().map(redact)).join(" ")
 }
 
-fn to_io_error(error: object_store::Error) -> io::Error {
-    io::Error::other(format_error(&error))
+pub(super) fn to_io_error(error: object_store::Error) -> io::Error {
+    let kind = match error {
+        object_store::Error::NotFound { .. } => io::ErrorKind::NotFound,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, format_error(&error))
 }
 
 /// The object key of a file or, if `name` is empty, the key prefix of the folder. Only a path segment that
 /// `object_store` forbids in a key (`.`, `..`, control characters) is encoded.
-fn object_key(folder: &str, name: &str) -> Key {
+pub(super) fn object_key(folder: &str, name: &str) -> Key {
     let segments = folder.split('/').chain([name]);
     let parts = segments.map(|text| PathPart::parse(text).unwrap_or_else(|_| text.into()));
     parts.collect()
@@ -164,10 +163,6 @@ fn object_key(folder: &str, name: &str) -> Key {
 /// The percent-encoded key that release `1286908` used, if it differs from [`object_key`].
 fn legacy_key(folder: &str, name: &str) -> Option<Key> {
     Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != object_key(folder, name))
-}
-
-fn new_part_buffer() -> PutPayloadMut {
-    PutPayloadMut::new().with_block_size(BUFFER_BLOCK_BYTES)
 }
 
 /// A streaming download. `object_store` resumes it if the connection breaks.
@@ -190,67 +185,5 @@ impl Read for Download {
         let count = self.chunk.len().min(buffer.len());
         buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
-    }
-}
-
-/// A multipart upload. The object appears only once it is finished.
-pub struct Upload {
-    bucket: Arc<Bucket>,
-    upload: Box<dyn MultipartUpload>,
-    part: PutPayloadMut,
-    part_count: usize,
-    is_finished: bool,
-}
-
-impl Upload {
-    fn upload_part(&mut self) -> io::Result<()> {
-        if self.part_count == UPLOAD_PARTS_MAX {
-            let gigabytes = UPLOAD_PART_BYTES * UPLOAD_PARTS_MAX / 1_000_000_000;
-            let reason = format!("object too large: the limit is {gigabytes} GB");
-            return Err(io::Error::other(reason));
-        }
-        let part = std::mem::replace(&mut self.part, new_part_buffer());
-        self.part_count += 1;
-        let sent = self.upload.put_part(part.freeze());
-        self.bucket.runtime.block_on(sent).map_err(to_io_error)
-    }
-}
-
-impl Write for Upload {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes
-            .len()
-            .min(UPLOAD_PART_BYTES - self.part.content_length());
-        self.part.extend_from_slice(&bytes[..count]);
-        if self.part.content_length() == UPLOAD_PART_BYTES {
-            self.upload_part()?;
-        }
-        Ok(count)
-    }
-
-    /// Does nothing: flushing would upload a short part, and only the last part of an upload may be short.
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl BackupWriter for Upload {
-    fn finish(&mut self) -> io::Result<()> {
-        if !self.part.is_empty() || self.part_count == 0 {
-            self.upload_part()?;
-        }
-        let completed = self.bucket.runtime.block_on(self.upload.complete());
-        completed.map_err(to_io_error)?;
-        self.is_finished = true;
-        Ok(())
-    }
-}
-
-impl Drop for Upload {
-    fn drop(&mut self) {
-        if !self.is_finished {
-            // If the abort fails, cleanup is left to the bucket's lifecycle rules.
-            let _ = self.bucket.runtime.block_on(self.upload.abort());
-        }
     }
 }

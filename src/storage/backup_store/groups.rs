@@ -94,16 +94,9 @@ pub struct RestorePlan {
 impl Location {
     /// The backup location of the group with these slots.
     pub fn for_group(&self, slots: &SlotSet) -> Location {
-        let name = format!("{FOLDER_PREFIX}{slots}");
-        match self {
-            Location::Folder(folder) if slots.is_all() => Location::Folder(folder.clone()),
-            Location::Folder(folder) => Location::Folder(folder.join(name)),
-            Location::Bucket(bucket, folder) if slots.is_all() => {
-                Location::Bucket(bucket.clone(), folder.clone())
-            }
-            Location::Bucket(bucket, folder) => {
-                Location::Bucket(bucket.clone(), format!("{folder}/{name}"))
-            }
+        match slots.is_all() {
+            true => self.clone(),
+            false => self.subfolder(&format!("{FOLDER_PREFIX}{slots}")),
         }
     }
 

@@ -8,6 +8,8 @@
 //! file.rs       writes one file
 //! output.rs     the destination of an export (a file, an object or a pipe), optionally compressed
 //! bucket.rs     an S3 bucket
+//! upload.rs     writes one object
+//! abandoned.rs  aborts the uploads of processes that have died
 //! transport.rs  HTTP requests to the bucket
 //! ```
 //!
@@ -21,6 +23,7 @@
 //!
 //! Scheduling is left to `server/assembly/backup_scheduler.rs`, or to the caller of `quorate backup`.
 
+mod abandoned;
 mod bucket;
 mod copy;
 mod file;
@@ -28,10 +31,11 @@ mod groups;
 mod metadata;
 mod output;
 mod transport;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,18 +45,30 @@ use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
 use bucket::Bucket;
 use file::{FILE_LOCKED_ERROR, LocalFile, PARTIAL_SUFFIX};
+use upload::Upload;
 
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
 pub use file::{BackupWriter, FileAccess};
 pub use groups::{MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
 pub use metadata::BackupMetadata;
 pub use output::Output;
+pub use upload::abort_open_uploads;
 
 /// The URL scheme of a bucket.
 const S3_SCHEME: &str = "s3://";
 
 const NAME_PREFIX: &str = "quorate-";
 const NAME_SUFFIX: &str = ".rdb";
+
+/// The suffix of a base in the archive.
+pub const BASE_SUFFIX: &str = ".base";
+
+/// An unfinished file or upload that has not grown for this long has no writer.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+
+/// How [`Location::put`] waits for another writer of the same file.
+const PUT_ATTEMPTS_MAX: usize = 20;
+const PUT_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// How often to try to find an unused backup file name. Names contain the time in seconds, so there is one attempt per
 /// second.
@@ -76,6 +92,7 @@ impl StoredBackup {
 }
 
 /// Where backups are stored: a local folder, or a key prefix in a bucket.
+#[derive(Clone)]
 pub enum Location {
     Folder(PathBuf),
     Bucket(Arc<Bucket>, String),
@@ -120,7 +137,11 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
     if let Some(path) = path.to_str().filter(|path| path.starts_with(S3_SCHEME))
         && let (Location::Bucket(bucket, folder), name) = Location::parse_file_path(path)?
     {
-        return Ok(Box::new(bucket.start_download(&folder, &name)?));
+        return Ok(Box::new(
+            bucket
+                .start_download(&folder, &name)
+                .map_err(|error| error.to_string())?,
+        ));
     }
     let file = fs::File::open(path).map_err(|error| error.to_string())?;
     Ok(Box::new(file))
@@ -186,6 +207,76 @@ impl Location {
         }
     }
 
+    pub(in crate::storage) fn subfolder(&self, name: &str) -> Location {
+        match self {
+            Location::Folder(folder) => Location::Folder(folder.join(name)),
+            Location::Bucket(bucket, folder) => {
+                Location::Bucket(bucket.clone(), format!("{folder}/{name}"))
+            }
+        }
+    }
+
+    /// Opens a file; `None` if it is missing.
+    pub(in crate::storage) fn open(&self, name: &str) -> Result<Option<Box<dyn Read>>, String> {
+        let opened: io::Result<Box<dyn Read>> = match self {
+            Location::Folder(folder) => {
+                fs::File::open(folder.join(name)).map(|file| Box::new(file) as _)
+            }
+            Location::Bucket(bucket, folder) => bucket
+                .clone()
+                .start_download(folder, name)
+                .map(|file| Box::new(file) as _),
+        };
+        match opened {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            opened => opened.map(Some).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Stores a file that only its owner may read. In a bucket, that takes one request.
+    pub(in crate::storage) fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+        if let Location::Bucket(bucket, folder) = self {
+            return bucket.put(folder, name, bytes);
+        }
+        let is_contended = |error: &io::Error| {
+            matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound)
+                || error.to_string() == FILE_LOCKED_ERROR
+        };
+        let mut attempts = 1..PUT_ATTEMPTS_MAX;
+        loop {
+            let file = LocalFile::create(&self.path(name), FileAccess::OwnerOnly);
+            match file.and_then(|mut file| file.write_all(&bytes).and_then(|()| file.finish())) {
+                Err(error) if is_contended(&error) && attempts.next().is_some() => {
+                    std::thread::sleep(PUT_RETRY_DELAY)
+                }
+                result => return result.map_err(|error| error.to_string()),
+            }
+        }
+    }
+
+    /// Removes the partial files, or aborts the uploads, whose writers have died.
+    pub(in crate::storage) fn remove_abandoned_files(&self) -> Result<(), String> {
+        if let Location::Bucket(bucket, folder) = self {
+            bucket.abort_idle_uploads(folder, &|_| Some(ABANDONED_AFTER));
+            return Ok(());
+        }
+        let idle_time = |name: &str| {
+            fs::metadata(self.path(name))
+                .ok()?
+                .modified()
+                .ok()?
+                .elapsed()
+                .ok()
+        };
+        let is_abandoned = |name: &&String| {
+            name.ends_with(PARTIAL_SUFFIX) && idle_time(name) > Some(ABANDONED_AFTER)
+        };
+        self.list()?
+            .keys()
+            .filter(is_abandoned)
+            .try_for_each(|name| self.remove(name))
+    }
+
     /// Lists the backups, oldest first.
     ///
     /// # Errors
@@ -207,7 +298,7 @@ impl Location {
         Ok(dated.collect())
     }
 
-    fn list(&self) -> Result<Listing, String> {
+    pub(in crate::storage) fn list(&self) -> Result<Listing, String> {
         let folder = match self {
             Location::Folder(folder) => folder,
             Location::Bucket(bucket, folder) => return bucket.list(folder),
@@ -227,13 +318,17 @@ impl Location {
     ///
     /// # Errors
     /// The file cannot be created.
-    pub fn create(&self, name: &str, access: FileAccess) -> Result<Box<dyn BackupWriter>, String> {
+    pub fn create(
+        &self,
+        name: &str,
+        access: FileAccess,
+    ) -> Result<Box<dyn BackupWriter + Send>, String> {
         Ok(match self {
             Location::Folder(folder) => {
                 let file = LocalFile::create(&folder.join(name), access);
                 Box::new(file.map_err(|error| error.to_string())?)
             }
-            Location::Bucket(bucket, folder) => Box::new(bucket.start_upload(folder, name)?),
+            Location::Bucket(bucket, folder) => Box::new(Upload::new(bucket.clone(), folder, name)),
         })
     }
 
@@ -298,7 +393,7 @@ impl Location {
     }
 
     /// Deletes a file. A missing file is not an error: another node that shares the location may have deleted it.
-    fn remove(&self, name: &str) -> Result<(), String> {
+    pub(in crate::storage) fn remove(&self, name: &str) -> Result<(), String> {
         match self {
             Location::Folder(folder) => match fs::remove_file(folder.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {

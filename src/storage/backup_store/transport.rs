@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http_body_util::BodyExt;
-use hyper::Uri;
+use hyper::{Method, Uri};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -24,8 +24,13 @@ use rustls::ClientConfig;
 use crate::net::http_client;
 use crate::net::tls;
 
-/// The timeout until a response starts. It must cover the upload of one entire part of a multipart upload.
+/// The timeout until a response starts. Completing a multipart upload can take long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The same for a `GET` or `PUT`: this time, plus what its body takes at the lowest rate. An archive that waits for a
+/// dead connection falls behind.
+const SHORT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 24_000;
 
 /// The environment variable that names a CA bundle, as in the AWS tools.
 const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
@@ -84,8 +89,13 @@ impl HttpService for Transport {
         let client = self.build_client(request.uri());
         let client =
             client.map_err(|reason| HttpError::new_boxed(HttpErrorKind::Unknown, reason))?;
+        let upload_s = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN;
+        let limit = match *request.method() {
+            Method::GET | Method::PUT => SHORT_RESPONSE_TIMEOUT + Duration::from_secs(upload_s),
+            _ => RESPONSE_TIMEOUT,
+        };
         let request = request.map(Body::wrap).try_into().map_err(to_http_error)?;
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.execute(request)).await;
+        let response = tokio::time::timeout(limit, client.execute(request)).await;
         let response =
             response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
         let response = hyper::Response::<Body>::from(response.map_err(to_http_error)?);

@@ -20,7 +20,7 @@ use super::database::CheckpointDb;
 use super::frame::FrameEncoder;
 use super::load::{read_checkpoint, to_fatal};
 use super::merge::read_rows;
-use super::meta::CheckpointMeta;
+use super::meta::{CheckpointMeta, CheckpointPosition};
 use super::row::{CHECKSUM_BYTES, RowPrefix};
 use super::store::Store;
 
@@ -94,6 +94,10 @@ impl CheckpointReader {
     /// The checkpoint's log index.
     pub fn index(&self) -> u64 {
         self.0.meta.origin.index
+    }
+
+    pub fn origin(&self) -> &CheckpointPosition {
+        &self.0.meta.origin
     }
 
     /// Calls `sink` with each chunk (a batch of serialized keys) in order. Blocks until all are read.

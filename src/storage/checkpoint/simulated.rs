@@ -348,7 +348,7 @@ impl Store {
 
 /// A checkpoint's content.
 pub struct CheckpointReader {
-    index: u64,
+    origin: CheckpointPosition,
     chunks: Vec<Vec<u8>>,
 }
 
@@ -357,7 +357,7 @@ impl Store {
     pub fn newest_checkpoint_reader(&self) -> Option<CheckpointReader> {
         let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
         Some(CheckpointReader {
-            index: meta.origin.index,
+            origin: meta.origin,
             chunks: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
         })
     }
@@ -366,7 +366,11 @@ impl Store {
 impl CheckpointReader {
     /// The checkpoint's log index.
     pub fn index(&self) -> u64 {
-        self.index
+        self.origin.index
+    }
+
+    pub fn origin(&self) -> &CheckpointPosition {
+        &self.origin
     }
 
     /// # Errors

@@ -65,7 +65,7 @@ const CHECKS: [Check; 12] = [
     check_witness_has_cluster_to_join,
     check_peer_listener,
     check_discovery,
-    check_backup_location,
+    check_destinations,
 ];
 
 fn run(args: &[String]) -> Result<(), Failure> {
@@ -111,22 +111,32 @@ fn startup_warnings(config: &Config) -> Vec<String> {
     {
         warnings.push(format!("cannot write pidfile {}: {error}", path.display()));
     }
-    let Some(plan) = config.backup_plan() else {
-        return warnings;
-    };
-    if plan.destination.starts_with("s3://") {
-        return warnings;
-    }
-    let location = redact(&plan.destination);
-    if location.contains("://") {
-        warnings.push(format!(
-            "backup-dir {location} is taken as a local directory: only s3:// is a URL"
-        ));
-    }
-    if let Err(error) = machine::can_use_directory(Path::new(&plan.destination)) {
-        warnings.push(format!("scheduled backups will fail: {location}: {error}"));
+    for (setting, job, destination) in
+        destinations(config).filter(|(.., path)| !path.starts_with("s3://"))
+    {
+        let location = redact(&destination);
+        if location.contains("://") {
+            warnings.push(format!(
+                "{setting} {location} is taken as a local directory: only s3:// is a URL"
+            ));
+        }
+        if let Err(error) = machine::can_use_directory(Path::new(&destination)) {
+            warnings.push(format!("{job} will fail: {location}: {error}"));
+        }
     }
     warnings
+}
+
+/// The setting, purpose and value of each location that the node writes to.
+fn destinations(config: &Config) -> impl Iterator<Item = (&'static str, &'static str, String)> {
+    let backups = config
+        .backup_plan()
+        .map(|plan| ("backup-dir", "scheduled backups", plan.destination));
+    backups.into_iter().chain(
+        config
+            .archive_plan()
+            .map(|plan| ("archive-dir", "archiving", plan.destination)),
+    )
 }
 
 fn check_logging(config: &Config) -> Result<(), String> {
@@ -269,11 +279,11 @@ fn check_discovery(config: &Config) -> Result<(), String> {
     discovery::build_sources(config.discover(), &address).map(drop)
 }
 
-/// Stricter than start-up: a node would start despite an invalid bucket URL, but every backup would then fail.
-fn check_backup_location(config: &Config) -> Result<(), String> {
-    let Some(plan) = config.backup_plan() else {
-        return Ok(());
-    };
-    let location = Location::parse(&plan.destination).map(drop);
-    location.map_err(|reason| format!("backup-dir: {reason}"))
+/// Stricter than start-up: a node would start despite an invalid bucket URL, but every upload would then fail.
+fn check_destinations(config: &Config) -> Result<(), String> {
+    destinations(config).try_for_each(|(setting, _, destination)| {
+        Location::parse(&destination)
+            .map(drop)
+            .map_err(|reason| format!("{setting}: {reason}"))
+    })
 }

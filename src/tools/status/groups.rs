@@ -112,6 +112,7 @@ fn summarize(report: &mut Report, is_forming: bool) {
         (Health::Unavailable, coverage),
         (Health::Degraded, catalog_problems(&report.groups)),
         (Health::Degraded, move_problems(&report.groups)),
+        (Health::Degraded, archive_problems(&report.groups)),
     ] {
         if !problems.is_empty() {
             report.health = report.health.max(health);
@@ -182,6 +183,17 @@ fn coverage_problems(groups: &[GroupStatus]) -> Vec<String> {
         )
     }));
     problems
+}
+
+/// A restore needs the archives of all groups.
+fn archive_problems(groups: &[GroupStatus]) -> Vec<String> {
+    let is_used = groups.iter().any(|group| group.report.archive.is_some());
+    let lacking = groups
+        .iter()
+        .filter(|group| is_used && group.report.archive.is_none() && group.report.claim.is_some());
+    lacking
+        .map(|group| format!("group {}: no node that answered has archive-dir", group.id))
+        .collect()
 }
 
 fn move_problems(groups: &[GroupStatus]) -> Vec<String> {

@@ -4,6 +4,7 @@
 //! and only the node that made a backup may know of it. `report.rs` evaluates the responses, and `render.rs` prints the
 //! result. `groups.rs` does the same for the other Raft groups, if the cluster has several.
 
+mod archive;
 mod groups;
 mod probe;
 mod render;

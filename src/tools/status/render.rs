@@ -56,6 +56,9 @@ pub fn to_json(report: &Report) -> Value {
         "members": report.members.iter().map(member).collect::<Vec<_>>(),
         "backup": report.backup.as_ref().map(backup),
     });
+    if let Some(archive) = &report.archive {
+        object["archive"] = archive.to_json();
+    }
     if !report.groups.is_empty() {
         object["groups"] = report.groups.iter().map(group_json).collect();
     }
@@ -130,8 +133,11 @@ fn format_members(report: &Report) -> String {
         format_backup(report.backup.as_ref()),
         format_table(&report.members),
     );
+    let archive = report.archive.as_ref().map_or(String::new(), |archive| {
+        format!("archive: {}\n", archive.to_text())
+    });
     format!(
-        "leader:  {leader} (term {term}, committed index {committed})\nbackup:  {backup}\n\n{table}\n"
+        "leader:  {leader} (term {term}, committed index {committed})\nbackup:  {backup}\n{archive}\n{table}\n"
     )
 }
 

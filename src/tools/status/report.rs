@@ -5,6 +5,7 @@ use crate::base::clock;
 use crate::base::error::WITHHELD_VOTE_MESSAGE;
 use crate::base::limits::CLOCK_SKEW_WARN_MS;
 
+use super::archive::Archive;
 use super::groups::GroupClaim;
 use super::groups::GroupStatus;
 use super::probe::{InfoRecord, NOT_JOINED_MESSAGE, ProbeError, ProbeResults, ProbedNode};
@@ -38,6 +39,7 @@ pub struct Report {
     pub members: Vec<Member>,
     /// `None` if no node that answered has `backup-dir`.
     pub backup: Option<Backup>,
+    pub archive: Option<Archive>,
     /// Empty unless the cluster has several Raft groups. If it does, `health`, `problems` and `notes` cover all groups,
     /// and the other fields describe the group of the node named on the command line.
     pub groups: Vec<GroupStatus>,
@@ -100,6 +102,7 @@ impl Report {
             committed_index: view.info_number("raft_committed_index"),
             leader: leader.and_then(non_empty),
             backup: newest_backup(&responders),
+            archive: Archive::from_nodes(&responders),
             claim: GroupClaim::from_node(view),
             ..Report::default()
         };
@@ -120,6 +123,9 @@ impl Report {
         for line in lines {
             report.add_member(line, view, probes.nodes.get(line.get("id")), lag_max);
         }
+        report
+            .problems
+            .extend(report.archive.iter().flat_map(Archive::problems));
         let cannot_write = view.is_leader() && !view.info.text("log_failure").is_empty();
         report.health = match report.leader.is_none() || cannot_write {
             true => Health::Unavailable,
@@ -203,6 +209,7 @@ fn self_reported_problems(status: &ProbedNode) -> Vec<String> {
         ("log failure", "log_failure"),
         ("replica divergence detected", "raft_digest_mismatch"),
         ("backup failed", "backup_trouble"),
+        ("archiving failed", "archive_error"),
     ] {
         faults.extend(non_empty(status.info.text(field)).map(|reason| format!("{what}: {reason}")));
     }

@@ -111,6 +111,20 @@ fn custom_values_behave_like_built_in_types() {
     }
 }
 
+#[test]
+fn an_application_with_custom_commands_cannot_set_archive_dir() {
+    register_custom_commands();
+    let folder = tempfile::tempdir().unwrap();
+    let builder = Node::builder()
+        .dir(folder.path().join("data"))
+        .setting("archive-dir", folder.path().to_str().unwrap());
+    assert!(
+        builder
+            .start()
+            .is_err_and(|error| error.to_string().contains("custom commands"))
+    );
+}
+
 /// The `quorate` binary cannot load a data directory that uses an embedding application's commands or types.
 #[test]
 fn a_server_without_the_custom_type_or_command_fails_to_start() {

@@ -1,31 +1,10 @@
 //! A follower with a wrong wall clock decides expiry by the leader's clock, and reports the skew.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::kit::{Cluster, Value, bulk, eventually, integer, ok, program};
-
-/// C source of an `LD_PRELOAD` library that shifts the wall clock by `SECONDS`.
-const CLOCK_SHIFT_SOURCE: &str = r"
-#define _GNU_SOURCE
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    long result = syscall(SYS_clock_gettime, clock, time);
-    if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
-    return result;
-}
-";
-
-fn build_clock_shift_library(folder: &Path, seconds: i64) -> PathBuf {
-    let (source, library) = (folder.join("shift.c"), folder.join(format!("{seconds}.so")));
-    std::fs::write(&source, CLOCK_SHIFT_SOURCE).unwrap();
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", &format!("-DSECONDS={seconds}"), "-o"]);
-    assert!(cc.args([&library, &source]).status().unwrap().success());
-    library
-}
+use crate::kit::{
+    Cluster, Value, build_clock_shift_library, bulk, eventually, integer, ok, program,
+};
 
 #[test]
 fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {

@@ -82,6 +82,7 @@ pub struct Cluster {
     network: Option<Network>,
     program: PathBuf,
     env_var: Option<(&'static str, &'static str)>,
+    environment: Vec<(String, String)>,
     args: Vec<String>,
     root: Option<tempfile::TempDir>,
 }
@@ -160,6 +161,7 @@ impl Cluster {
             network,
             program: super::program().into(),
             env_var: None,
+            environment: Vec::new(),
             args: args.iter().map(ToString::to_string).collect(),
             root: Some(root),
         }
@@ -181,6 +183,14 @@ impl Cluster {
     /// Sets or clears the extra environment variable that nodes get from their next start on.
     pub fn set_env_var(&mut self, env_var: Option<(&'static str, &'static str)>) {
         self.env_var = env_var;
+    }
+
+    /// Sets variables for all nodes, and for [`Cluster::command_hook`].
+    pub fn set_environment(&mut self, variables: &[(&str, &str)]) {
+        self.environment = variables
+            .iter()
+            .map(|&(name, value)| (name.into(), value.into()))
+            .collect();
     }
 
     pub fn node_count(&self) -> usize {
@@ -268,7 +278,7 @@ impl Cluster {
         await_ports_free(member);
         let enter_hook = member.namespace.as_ref().map(|one| one.enter_hook());
         let prepare = |command: &mut Command| {
-            command.envs(env_var);
+            command.envs(self.environment.clone()).envs(env_var);
             if let Some(enter_hook) = enter_hook {
                 // SAFETY: the hook only calls setns, which is allowed between fork and exec.
                 unsafe { command.pre_exec(enter_hook) };
@@ -291,9 +301,21 @@ impl Cluster {
 
     /// Makes `command` run in a node's network namespace.
     pub fn set_namespace(&self, node: usize, command: &mut Command) {
-        if let Some(namespace) = &self.members[node].namespace {
-            // SAFETY: the hook only calls setns, which is allowed between fork and exec.
-            unsafe { command.pre_exec(namespace.enter_hook()) };
+        self.command_hook(node)(command);
+    }
+
+    /// A function that gives a command a node's network namespace, and the cluster's environment.
+    pub fn command_hook(&self, node: usize) -> impl Fn(&mut Command) + use<> {
+        let (namespace, environment) = (
+            self.members[node].namespace.clone(),
+            self.environment.clone(),
+        );
+        move |command| {
+            command.envs(environment.clone());
+            if let Some(namespace) = &namespace {
+                // SAFETY: the hook only calls setns, which is allowed between fork and exec.
+                unsafe { command.pre_exec(namespace.enter_hook()) };
+            }
         }
     }
 

@@ -8,6 +8,7 @@
 mod certificates;
 mod child_program;
 mod client;
+mod clock_shift;
 mod cluster;
 mod connection;
 mod network;
@@ -15,6 +16,7 @@ mod node;
 #[path = "../../../src/rt/free_port.rs"]
 mod port;
 mod redis_server;
+mod s3_server;
 mod seed;
 mod server;
 #[path = "../../../src/rt/skip.rs"]
@@ -26,12 +28,14 @@ mod volume;
 pub use certificates::{Certificates, TlsConnection, thread_cpu_times};
 pub use child_program::ChildProgram;
 pub use client::TestClient;
+pub use clock_shift::build_clock_shift_library;
 pub use cluster::{Cluster, NodeEndpoint, SMALL_LOG_ARGS};
 pub use connection::Connection;
 pub use network::LinkFaults;
 pub use node::{Node, NodeExit, program, run_to_exit, signal};
 pub use port::{PEER_OFFSET, free_port};
 pub use redis_server::Redis;
+pub use s3_server::S3Server;
 pub use seed::{SeededRng, seed_from_env};
 pub use server::Server;
 pub use skip::skip;

@@ -15,6 +15,7 @@ pub struct TcpProxy {
     /// The endpoint at which this process reaches the proxy.
     endpoint: NodeEndpoint,
     stopping: Arc<AtomicBool>,
+    refusing: Arc<AtomicBool>,
     accepted: Arc<Mutex<Vec<TcpStream>>>,
     acceptor: Option<JoinHandle<()>>,
 }
@@ -28,7 +29,12 @@ impl TcpProxy {
 
     /// Forwards connections to the peer port of `node`.
     pub fn to_peer_port(cluster: &Cluster, node: usize) -> TcpProxy {
-        let address = SocketAddr::from(([127, 0, 0, 1], cluster.peer_port(node)));
+        TcpProxy::to_port(cluster, node, cluster.peer_port(node))
+    }
+
+    /// Forwards connections to a port in the namespace of `node`.
+    pub fn to_port(cluster: &Cluster, node: usize, port: u16) -> TcpProxy {
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
         TcpProxy::to_endpoints(vec![cluster.endpoint(node).with_address(address)])
     }
 
@@ -38,14 +44,16 @@ impl TcpProxy {
         let endpoint = nodes[0].with_address(address);
         let stopping = Arc::new(AtomicBool::new(false));
         let accepted = Arc::<Mutex<Vec<TcpStream>>>::default();
+        let refusing = Arc::<AtomicBool>::default();
         let (stop_flag, streams) = (stopping.clone(), accepted.clone());
         TcpProxy {
             address,
             endpoint,
+            refusing: refusing.clone(),
             stopping,
             accepted,
             acceptor: Some(std::thread::spawn(move || {
-                accept(&listener, &nodes, &stop_flag, &streams)
+                accept(&listener, &nodes, &stop_flag, &refusing, &streams)
             })),
         }
     }
@@ -56,6 +64,12 @@ impl TcpProxy {
 
     pub fn port(&self) -> u16 {
         self.address.port()
+    }
+
+    /// Starts or ends an outage, in which every connection is closed at once.
+    pub fn set_refusing(&self, is_refusing: bool) {
+        self.refusing.store(is_refusing, Ordering::SeqCst);
+        self.reset_connections();
     }
 
     /// Closes all current connections.
@@ -82,12 +96,20 @@ fn accept(
     listener: &TcpListener,
     nodes: &[NodeEndpoint],
     stopping: &AtomicBool,
+    refusing: &AtomicBool,
     accepted: &Mutex<Vec<TcpStream>>,
 ) {
     for client in listener.incoming() {
         if stopping.load(Ordering::SeqCst) {
             return;
         }
+        if refusing.load(Ordering::SeqCst) {
+            continue;
+        }
+        accepted
+            .lock()
+            .unwrap()
+            .retain(|stream| stream.peer_addr().is_ok());
         // If no node accepts, the client sees its connection close.
         let found = nodes.iter().find_map(|node| node.stream().ok());
         if let (Ok(client), Some(node)) = (client, found) {

@@ -140,3 +140,32 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: a cannot write or list backups}
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_archive_interval_seconds{instance="a"}', values: 10x70}
+      - {series: 'quorate_archive_interval_seconds{instance="ok"}', values: 10x70}
+      - {series: 'quorate_archive_lag_seconds{instance="a"}', values: 0+60x70}
+      - {series: 'quorate_archive_lag_seconds{instance="ok"}', values: 20x70}
+      - {series: 'quorate_archive_last_status{instance="a"}', values: 0x70}
+      - {series: 'quorate_archive_last_status{instance="ok"}', values: 1x70}
+      - {series: 'quorate_archive_last_gap_timestamp_seconds{instance="a"}', values: 60x70}
+      - {series: 'quorate_archive_last_gap_timestamp_seconds{instance="ok"}', values: 0x70}
+    alert_rule_test:
+      - alertname: QuorateArchiveLagging
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: The archive of a is falling behind}
+      - alertname: QuorateArchiveFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: a cannot read or write the archive}
+      - alertname: QuorateArchiveGap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: The archive of a has a new gap}
+      - alertname: QuorateArchiveGap
+        eval_time: 65m

@@ -1,6 +1,7 @@
 //! Backward compatibility with every earlier release: the current build loads the data that the release wrote, and
 //! programs written for the release keep working.
 
+mod archives;
 mod binary;
 mod cluster;
 mod data;

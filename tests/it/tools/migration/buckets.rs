@@ -1,6 +1,9 @@
 //! Backups in S3: object keys, proxies, certificates and multipart uploads.
 
-use crate::kit::{Redis, Server};
+use std::os::unix::process::ExitStatusExt;
+use std::process::Command;
+
+use crate::kit::{Cluster, Redis, S3Server, Server, eventually, program, signal};
 
 use super::s3_mock::MockBucket;
 use super::targets::{connect, run_all};
@@ -117,4 +120,92 @@ fn multipart_uploads_use_equal_sized_parts() {
         bucket.state().objects.keys().next().unwrap()
     );
     run_against_bucket(&bucket, "http", &[], &["verify", &path]).expect_success();
+}
+
+#[test]
+fn a_backup_aborts_only_the_idle_uploads_of_earlier_backups() {
+    let (bucket, (_server, from)) = (MockBucket::start(), start_server_with_one_key());
+    let uploads = [
+        ("a/quorate-20200101T000000Z.rdb", 10),
+        ("a/quorate-20200101T000001Z.rdb", 30),
+        ("a/video.mp4", 10),
+        ("b/quorate-20200101T000000Z.rdb", 10),
+    ];
+    let uploads = uploads.map(|(key, minute)| (key.to_string(), minute));
+    bucket.state().unfinished_uploads = uploads.clone().into();
+    run_against_bucket(
+        &bucket,
+        "http",
+        &[],
+        &["backup", "--from", &from, "s3://bucket/a"],
+    )
+    .expect_success();
+    assert_eq!(
+        Vec::from_iter(bucket.state().unfinished_uploads.clone()),
+        uploads[1..]
+    );
+}
+
+#[test]
+#[ignore = "for --long: it uploads 600 MB, and waits for an upload to become idle"]
+fn interrupted_uploads_leave_no_parts_on_an_s3_server() {
+    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let Some(server) = S3Server::start(&mut cluster) else {
+        return;
+    };
+    let has_upload = || {
+        server
+            .request("GET", "?uploads=")
+            .unwrap()
+            .contains("<UploadId>")
+    };
+    cluster.start(0, &[]);
+    let mut rng = crate::kit::SeededRng::new(1);
+    let value = Vec::from_iter((0..1 << 17).flat_map(|_| rng.next().to_le_bytes()));
+    for key in 0..400 {
+        cluster
+            .connect(0)
+            .call(&[b"SET", key.to_string().as_bytes(), &value])
+            .unwrap();
+    }
+    for setting in ["--backup-dir", "--archive-dir"] {
+        cluster.connect(0).run("SAVE");
+        cluster.stop(0);
+        cluster.start(
+            0,
+            &[setting, "s3://bucket/scheduled", "--backup-every", "4"],
+        );
+        eventually("an upload", has_upload);
+        cluster.stop(0);
+        assert!(!has_upload(), "{setting}");
+        cluster.start(0, &[]);
+    }
+    let mut connection = cluster.connect(0);
+    let mut export = Command::new(program());
+    cluster.set_namespace(
+        0,
+        export.args([
+            "export",
+            "--from",
+            &cluster.address(0),
+            "s3://bucket/b\u{fc}ro 1/dump.rdb",
+        ]),
+    );
+    let mut running = export.spawn().unwrap();
+    eventually("an upload", has_upload);
+    signal(&running, libc::SIGTERM);
+    assert_eq!(running.wait().unwrap().signal(), Some(libc::SIGTERM));
+    assert!(!has_upload());
+
+    assert!(
+        !export
+            .env("QUORATE_KILL_AT", "part-uploaded")
+            .status()
+            .unwrap()
+            .success()
+    );
+    connection.run("FLUSHALL");
+    assert!(export.status().unwrap().success() && has_upload());
+    std::thread::sleep(std::time::Duration::from_secs(62));
+    assert!(export.status().unwrap().success() && !has_upload());
 }

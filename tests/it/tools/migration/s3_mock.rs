@@ -18,6 +18,8 @@ pub struct BucketState {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// The parts of the latest multipart upload.
     pub parts: Vec<Vec<u8>>,
+    /// Uploads that others have started, with the minute of their last part. It is 00:30 on this server.
+    pub unfinished_uploads: BTreeMap<String, u8>,
     /// The number of requests that addressed this server as a proxy.
     pub proxied_requests: usize,
 }
@@ -104,8 +106,8 @@ fn serve_request(stream: impl Read + Write, state: &Mutex<BucketState>) -> io::R
     let reply = state.reply(method, resource, body);
     let status = reply.as_ref().map_or("404 Not Found", |_| "200 OK");
     let reply = reply.unwrap_or_default();
-    let headers =
-        "ETag: \"1\"\r\nLast-Modified: Wed, 01 Jan 2020 00:00:00 GMT\r\nConnection: close";
+    let headers = "ETag: \"1\"\r\nLast-Modified: Wed, 01 Jan 2020 00:00:00 GMT\r\n\
+        Date: Wed, 01 Jan 2020 00:30:00 GMT\r\nConnection: close";
     let length = reply.len();
     let head = format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {length}\r\n\r\n");
     stream.write_all(head.as_bytes())?;
@@ -125,6 +127,26 @@ impl BucketState {
         let (path, query) = resource.split_once('?').unwrap_or((resource, ""));
         let key = percent_decode(path.trim_start_matches('/'));
         let xml = match method {
+            "GET" if query.contains("uploads=") => {
+                let upload =
+                    |key| format!("<Upload><Key>{key}</Key><UploadId>2</UploadId></Upload>");
+                format!(
+                    "<Result>{}</Result>",
+                    String::from_iter(self.unfinished_uploads.keys().map(upload))
+                )
+            }
+            "GET" if query.contains("uploadId=") => {
+                let time = format!("2020-01-01T00:{:02}:00.000Z", self.unfinished_uploads[&key]);
+                format!("<Result><Part><LastModified>{time}</LastModified></Part></Result>")
+            }
+            "DELETE" => self
+                .unfinished_uploads
+                .remove(&key)
+                .map(|_| String::new())?,
+            "PUT" if query.is_empty() => {
+                self.objects.insert(key, body);
+                String::new()
+            }
             "GET" if key.is_empty() => {
                 assert!(percent_decode(query).contains("delimiter=/"), "{query}");
                 let mut pairs = query.split('&');

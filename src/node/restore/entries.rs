@@ -1,0 +1,100 @@
+//! Reads the archived entries that hold commands.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::command::mutation::{self, MutationHeader};
+use crate::node::order::call_id::CallMarker;
+use crate::node::order::entry;
+use crate::raft::{Committed, EntryDecoder, group_of};
+use crate::storage::archive::{RecordReader, RestorableRange};
+
+pub struct ArchivedEntry {
+    pub index: u64,
+    pub time_ms: u64,
+    pub(super) payload: Bytes,
+    /// The commands of each batch.
+    pub(super) batches: Vec<Range<usize>>,
+}
+
+impl ArchivedEntry {
+    pub(super) fn decode(index: u64, payload: Bytes) -> Result<ArchivedEntry, String> {
+        let batches = entry::decode_batches(&payload);
+        let batches = batches
+            .ok_or_else(|| format!("entry {index} has an unknown format: use a later release"))?;
+        let without_marker = |(_, commands): (_, Range<usize>)| {
+            commands.start
+                + CallMarker::decode(&payload[commands.clone()]).map_or(0, |(_, length)| length)
+                ..commands.end
+        };
+        Ok(ArchivedEntry {
+            index,
+            time_ms: entry::time_and_seed(&payload).0,
+            batches: batches
+                .into_iter()
+                .map(without_marker)
+                .filter(|commands| !commands.is_empty())
+                .collect(),
+            payload,
+        })
+    }
+
+    /// Each command, encoded as a mutation.
+    pub fn commands(&self) -> impl Iterator<Item = (MutationHeader, &[u8])> {
+        self.batches.iter().flat_map(|batch| {
+            let mut rest = &self.payload[batch.clone()];
+            std::iter::from_fn(move || {
+                let header = mutation::parse_header(rest)?;
+                Some((header, rest.split_off(..header.length)?))
+            })
+        })
+    }
+}
+
+/// Yields a group's own entries, without those from before its split.
+pub struct EntryReader {
+    records: RecordReader,
+    decoder: EntryDecoder,
+    group: u16,
+}
+
+impl EntryReader {
+    /// `indexes` must start with a segment or with the range.
+    pub fn new(range: &RestorableRange, indexes: Range<u64>) -> EntryReader {
+        EntryReader {
+            records: range.records(indexes),
+            decoder: EntryDecoder::default(),
+            group: range.folder.group,
+        }
+    }
+
+    /// Reads the segments that may have entries stamped within `from_ms..=until_ms`.
+    pub fn between(range: &RestorableRange, from_ms: u64, until_ms: u64) -> EntryReader {
+        let segments = range.segments_between(from_ms, until_ms);
+        EntryReader::new(
+            range,
+            segments
+                .first()
+                .zip(segments.last())
+                .map_or(0..0, |(first, last)| first.start..last.end),
+        )
+    }
+
+    /// # Errors
+    /// A segment is missing or corrupt.
+    pub fn next_entry(&mut self) -> Result<Option<ArchivedEntry>, String> {
+        while let Some(record) = self.records.next_record()? {
+            let position = record.position;
+            if let Committed::Payload(payload) = self
+                .decoder
+                .decode_record(record)
+                .map_err(|error| error.to_string())?
+                && group_of(position.term) == self.group
+            {
+                return ArchivedEntry::decode(position.index, payload).map(Some);
+            }
+        }
+        Ok(None)
+    }
+}
