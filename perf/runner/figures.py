@@ -46,6 +46,7 @@ BENCHMARKS = {
     "tls-valkey": Benchmark(TLS, is_against_valkey=True),
     "scripts": Benchmark("perf/script-work BINARY"),
     "migration": Benchmark("perf/migration BINARY --rounds 3"),
+    "archive": Benchmark("perf/archive BINARY --rounds 7"),
     "applications": Benchmark(f"{RUN} --pairs 3 --cells application"),
     "checkpoint": Benchmark("perf/checkpoint --quorate BINARY --idle 0 --rounds 1"),
     "snapshot": Benchmark("perf/snapshot --quorate BINARY --no-record"),
@@ -290,5 +291,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
     "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
     "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
-    "headline": headline,
+    "archive": verbatim("archive"), "headline": headline,
 }

@@ -52,6 +52,14 @@ class Recipe:
     after: str = ""
 
 
+ARCHIVING_NODE = """
+    ARCHIVE=$HOME/../archive
+    printf 'cluster-secret recipe\\nprotected-mode no\\narchive-every 1\\narchive-dir %s\\n' "$ARCHIVE" > quorate.conf
+    quorate quorate.conf --bind 10.0.0.1
+    redis-cli -h 10.0.0.1 MSET user:1 one user:2 two visits 1  # prints OK
+    redis-cli -h 10.0.0.1 INFO persistence | tr -d '\\r'  # wait for archive_writer:1
+"""
+
 RECIPES = {
     "quick-start": Recipe("README.md"),
     "cluster": Recipe("README.md", after="redis-cli -h 10.0.0.2 WITH DURABILITY all SET k v  # prints OK"),
@@ -80,6 +88,30 @@ RECIPES = {
             redis-cli -h 10.0.0.1 GET a  # prints saved
             redis-cli -h 10.0.0.4 GET b  # prints kept
         """,
+    ),
+    "standby": Recipe(
+        "docs/recovery.md",
+        before="""
+            DATA=$HOME/../standby
+            printf 'cluster-secret recipe\\nprotected-mode no\\n' > quorate.conf
+            quorate quorate.conf --bind 10.0.0.1
+            redis-cli -h 10.0.0.1 SET visits 41  # prints OK
+        """,
+        after="redis-cli -h 10.0.0.4 INCR visits  # prints 42",
+    ),
+    "undo-flush": Recipe(
+        "docs/archive.md",
+        before=f"{ARCHIVING_NODE} redis-cli -h 10.0.0.1 FLUSHALL  # prints OK",
+        after="redis-cli -h 10.0.0.4 INCR visits  # prints 2",
+    ),
+    "bring-keys-back": Recipe(
+        "docs/archive.md",
+        before=f"""{ARCHIVING_NODE}
+            redis-cli -h 10.0.0.1 DEL user:1 user:2  # prints 2
+            redis-cli -h 10.0.0.1 INCR visits  # prints 2
+            quorate log "$ARCHIVE" --command incr | wc -l  # wait for 1
+        """,
+        after="redis-cli -h 10.0.0.1 MGET user:2 visits | xargs  # prints two 2",
     ),
     "migration": Recipe(
         "docs/migration.md",
@@ -186,7 +218,7 @@ class Shell:
     def start_server(self, line: str) -> None:
         bind = re.search(r"--bind (\S+)", line)
         host = bind[1] if bind else "127.0.0.1"
-        machine = shutil.copytree(self.home, self.folder / host)
+        machine = shutil.copytree(self.home, self.folder / host, dirs_exist_ok=True)
         with open(self.folder / f"{host}.log", "w") as log:
             server = subprocess.Popen(
                 ["bash", "-c", line], cwd=machine, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
