@@ -373,7 +373,9 @@ impl Archiver<'_> {
         self.segment = segment;
         loop {
             let segment = self.segment.take().unwrap_or_else(|| self.new_segment());
-            let mut head = self.extend(segment, view)?.store(&self.folder)?;
+            let mut segment = self.extend(segment, view)?;
+            segment.store(&self.folder)?;
+            let head = &mut segment.head;
             let is_last = head.next_index >= view.next_index;
             if is_last {
                 head.complete_ms = view.confirmed_ms.unwrap_or(head.complete_ms);
@@ -383,7 +385,7 @@ impl Archiver<'_> {
                 .maintenance
                 .base_ms(head.timeline)
                 .unwrap_or(head.base_ms);
-            if self.head.as_ref() != Some(&head) {
+            if self.head.as_ref() != Some(head) {
                 // Another node may have started a timeline during a long upload.
                 if started.elapsed() > self.interval()
                     && self
@@ -394,11 +396,11 @@ impl Archiver<'_> {
                     return Ok(());
                 }
                 (head.writer, head.writer_directory) = (view.node_id, self.link.directory_id);
-                self.folder.write_head(&head)?;
-                (self.head, self.idle_time) = (Some(head), Duration::ZERO);
+                self.folder.write_head(head)?;
+                (self.head, self.idle_time) = (Some(head.clone()), Duration::ZERO);
                 (self.error, self.has_advanced) = (None, true);
             }
-            self.segment = Some(self.new_segment());
+            self.segment = Some(segment);
             if is_last {
                 return Ok(());
             }

@@ -11,9 +11,7 @@ use crate::base::error::Fatal;
 use crate::base::limits::{
     ARCHIVE_BASE_INTERVAL_MS, ARCHIVE_BASE_RETRY_INTERVALS, ARCHIVE_MAINTENANCE_INTERVAL_MS,
 };
-use crate::storage::archive::{
-    BaseName, BlockCompressor, GroupFolder, Head, Inventory, ObjectHeader,
-};
+use crate::storage::archive::{BaseName, GroupFolder, Head, Inventory, ObjectHeader};
 
 use super::link::{BaseSource, Link, Request, STOPPED_ERROR};
 
@@ -179,11 +177,10 @@ impl Job {
             let Some(checkpoint) = source.checkpoint else {
                 return Ok(());
             };
-            let mut compressor = BlockCompressor::default();
+
             let read = checkpoint.read(|chunk| match self.link.requests.is_closed() {
                 true => Err(Fatal::Setup(STOPPED_ERROR.into())),
-                false => sink(&compressor.compress(&chunk))
-                    .map_err(|error| Fatal::Setup(error.to_string())),
+                false => sink(&chunk).map_err(|error| Fatal::Setup(error.to_string())),
             });
             read.map_err(io::Error::other)
         })?;

@@ -4,21 +4,21 @@ use std::fmt::Display;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 
-use serde_json::Value;
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::storage::backup_store::{FileAccess, Location};
 
 use super::head::Head;
 use super::names::{BaseName, end_name};
-use super::object::{Block, ObjectHeader, ObjectReader, ObjectWriter};
+use super::object::{ObjectEncoder, ObjectHeader, ObjectReader, ZSTD_LEVEL};
 
 pub(super) const HEAD_NAME: &str = "head";
 const CLUSTER_PREFIX: &str = "cluster-";
 const GROUP_PREFIX: &str = "group-";
 
 /// Takes the next block of a base.
-type BlockSink<'s> = dyn FnMut(&Block) -> io::Result<()> + Send + 's;
+type BlockSink<'s> = dyn FnMut(&[u8]) -> io::Result<()> + Send + 's;
 
 /// One Raft group's part of an archive.
 #[derive(Clone)]
@@ -120,18 +120,14 @@ impl GroupFolder {
         Ok(Some(bytes))
     }
 
-    pub(super) fn put(&self, name: &str, header: &Value, blocks: Vec<Block>) -> Result<(), String> {
-        let encode = || {
-            let mut writer = ObjectWriter::start(Vec::new(), self.seed(name), header)?;
-            blocks
-                .into_iter()
-                .try_for_each(|block| writer.write(&block))?;
-            writer.finish()
-        };
-        let bytes = encode().map_err(|error| self.describe(name, error))?;
-        self.location
-            .put(name, bytes)
-            .map_err(|reason| self.describe(name, reason))
+    /// Ends an object and stores it. The encoder keeps its buffer.
+    pub(super) fn put(&self, name: &str, object: &mut ObjectEncoder) -> Result<(), String> {
+        object.push_empty_block();
+        object.seal(self.seed(name));
+        let bytes = Bytes::from(std::mem::take(&mut object.bytes));
+        let stored = self.location.put(name, bytes.clone());
+        object.bytes = bytes.into();
+        stored.map_err(|reason| self.describe(name, reason))
     }
 
     pub(super) fn decode_head(&self, name: &str, bytes: Vec<u8>) -> Result<Head, String> {
@@ -155,9 +151,11 @@ impl GroupFolder {
     /// # Errors
     /// The location is unavailable.
     pub fn write_head(&self, head: &Head) -> Result<(), String> {
+        let mut object = ObjectEncoder::default();
+        object.start(&head.to_json());
         match head.gap_reason.is_empty() {
-            true => self.put(HEAD_NAME, &head.to_json(), Vec::new()),
-            false => self.put(&end_name(head.timeline), &head.to_json(), Vec::new()),
+            true => self.put(HEAD_NAME, &mut object),
+            false => self.put(&end_name(head.timeline), &mut object),
         }
     }
 
@@ -173,13 +171,21 @@ impl GroupFolder {
     ) -> Result<(), String> {
         let name = name.to_string();
         let write = || {
-            let target = self
+            let mut target = self
                 .location
                 .create(&name, FileAccess::OwnerOnly)
                 .map_err(io::Error::other)?;
-            let mut writer = ObjectWriter::start(target, self.seed(&name), &header.to_json())?;
-            fill(&mut |block| writer.write(block))?;
-            writer.finish()?.finish()
+            let (mut object, mut checksum) = (ObjectEncoder::default(), self.seed(&name));
+            object.start(&header.to_json());
+            fill(&mut |block| {
+                object.push(block, ZSTD_LEVEL);
+                checksum = object.seal(checksum);
+                target.write_all(object.bytes.drain(..).as_slice())
+            })?;
+            object.push_empty_block();
+            object.seal(checksum);
+            target.write_all(&object.bytes)?;
+            target.finish()
         };
         write().map_err(|error| self.describe(&name, error))
     }

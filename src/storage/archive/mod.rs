@@ -36,5 +36,5 @@ pub use folder::GroupFolder;
 pub use head::Head;
 pub use inventory::{Inventory, RestorableRange};
 pub use names::BaseName;
-pub use object::{BlockCompressor, ObjectHeader, ReplaySettings};
+pub use object::{ObjectHeader, ReplaySettings};
 pub use segment::{RecordReader, SegmentBuilder, fingerprint};

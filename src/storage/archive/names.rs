@@ -12,7 +12,7 @@ pub struct BaseName {
     pub time_ms: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct SegmentName {
     pub timeline: u64,
     pub start: u64,

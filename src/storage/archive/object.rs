@@ -9,7 +9,7 @@
 //! Integers are little-endian. The first seed is the XXH3-64 of `cluster-ID/group-ID/NAME`, so a renamed object is
 //! rejected. The first block is a JSON object: an [`ObjectHeader`], or a [`Head`](super::Head).
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Cursor, ErrorKind, Read};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -18,9 +18,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MAGIC: &[u8] = b"quorate-archive";
 const VERSION: u8 = 1;
-const ZSTD_LEVEL: i32 = 1;
+const BLOCK_HEADER_BYTES: usize = 4 + 8;
+pub(super) const ZSTD_LEVEL: i32 = 1;
 /// About four times as fast, for up to 2.7 times the size.
-const FAST_ZSTD_LEVEL: i32 = -15;
+pub(super) const FAST_ZSTD_LEVEL: i32 = -15;
 
 /// What the results of scripts depend on, besides the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,61 +67,57 @@ impl ObjectHeader {
     }
 }
 
-/// A compressed block.
-pub struct Block(pub(super) Box<[u8]>);
-
-pub struct BlockCompressor(zstd::bulk::Compressor<'static>);
-
-impl Default for BlockCompressor {
-    fn default() -> Self {
-        BlockCompressor(zstd::bulk::Compressor::new(ZSTD_LEVEL).expect("a valid level"))
-    }
+/// Builds an object in memory. The checksums are filled in last, because a segment's name is known only at its end.
+#[derive(Default)]
+pub(super) struct ObjectEncoder {
+    compressor: zstd::bulk::Compressor<'static>,
+    /// The caller may drain it after [`ObjectEncoder::seal`].
+    pub bytes: Vec<u8>,
+    /// The offsets of the blocks that lack their checksum.
+    unsealed: Vec<usize>,
 }
 
-impl BlockCompressor {
-    pub(super) fn set_fast(&mut self, is_fast: bool) {
-        self.0
-            .set_compression_level(if is_fast { FAST_ZSTD_LEVEL } else { ZSTD_LEVEL })
+impl ObjectEncoder {
+    /// Starts a new object in the same buffer.
+    pub fn start(&mut self, header: &Value) {
+        self.unsealed.clear();
+        self.bytes.clear();
+        self.bytes.extend([MAGIC, &[VERSION]].concat());
+        self.push(header.to_string().as_bytes(), ZSTD_LEVEL);
+    }
+
+    pub fn push(&mut self, content: &[u8], level: i32) {
+        self.push_empty_block();
+        self.bytes
+            .reserve(zstd::zstd_safe::compress_bound(content.len()));
+        let mut target = Cursor::new(&mut self.bytes);
+        target.set_position(target.get_ref().len() as u64);
+        self.compressor
+            .set_compression_level(level)
             .expect("a valid level");
+        self.compressor
+            .compress_to_buffer(content, &mut target)
+            .expect("a buffer for the worst case");
     }
 
-    pub fn compress(&mut self, content: &[u8]) -> Block {
-        Block(
-            self.0
-                .compress(content)
-                .expect("a buffer for the worst case")
-                .into(),
-        )
-    }
-}
-
-pub(super) struct ObjectWriter<W> {
-    target: W,
-    checksum: u64,
-}
-
-impl<W: Write> ObjectWriter<W> {
-    pub fn start(mut target: W, seed: u64, header: &Value) -> io::Result<Self> {
-        target.write_all(&[MAGIC, &[VERSION]].concat())?;
-        let mut writer = ObjectWriter {
-            target,
-            checksum: seed,
-        };
-        writer.write(&BlockCompressor::default().compress(header.to_string().as_bytes()))?;
-        Ok(writer)
+    /// An empty block ends the object.
+    pub fn push_empty_block(&mut self) {
+        self.unsealed.push(self.bytes.len());
+        self.bytes.extend([0; BLOCK_HEADER_BYTES]);
     }
 
-    pub fn write(&mut self, Block(content): &Block) -> io::Result<()> {
-        let length = u32::try_from(content.len()).map_err(io::Error::other)?;
-        self.checksum = xxh3_64_with_seed(content, self.checksum);
-        self.target.write_all(&length.to_le_bytes())?;
-        self.target.write_all(&self.checksum.to_le_bytes())?;
-        self.target.write_all(content)
-    }
-
-    pub fn finish(mut self) -> io::Result<W> {
-        self.write(&Block(Box::default()))?;
-        Ok(self.target)
+    /// Completes the new blocks. Takes the checksum before them, and returns the last.
+    pub fn seal(&mut self, mut checksum: u64) -> u64 {
+        self.unsealed.push(self.bytes.len());
+        for bounds in std::mem::take(&mut self.unsealed).windows(2) {
+            let (header, content) =
+                self.bytes[bounds[0]..bounds[1]].split_at_mut(BLOCK_HEADER_BYTES);
+            let length = u32::try_from(content.len()).expect("a block below 4 GiB");
+            checksum = xxh3_64_with_seed(content, checksum);
+            header[..4].copy_from_slice(&length.to_le_bytes());
+            header[4..].copy_from_slice(&checksum.to_le_bytes());
+        }
+        checksum
     }
 }
 

@@ -28,7 +28,9 @@ use super::folder::GroupFolder;
 use super::head::Head;
 
 use super::names::SegmentName;
-use super::object::{Block, BlockCompressor, ObjectHeader, ObjectReader, ReplaySettings};
+use super::object::{
+    FAST_ZSTD_LEVEL, ObjectEncoder, ObjectHeader, ObjectReader, ReplaySettings, ZSTD_LEVEL,
+};
 
 /// Covers an entry's time and random seed.
 const FINGERPRINT_BYTES: usize = 64;
@@ -43,46 +45,62 @@ pub fn fingerprint(record: &Record) -> u64 {
     xxh3_64_with_seed(start, record.position.term)
 }
 
-/// Collects the records that follow a head, in memory.
+/// Collects the records that follow a head, in memory. One builder serves successive segments, because faulting in new
+/// buffers would cost as much as the compression.
 pub struct SegmentBuilder {
     name: SegmentName,
-    header: ObjectHeader,
+    settings: ReplaySettings,
     /// The head once this segment is stored.
     pub head: Head,
-    compressor: BlockCompressor,
+    object: ObjectEncoder,
+    open_block: Vec<u8>,
     started: Instant,
     compression_time: Duration,
-    open_block: Vec<u8>,
-    blocks: Vec<Block>,
-    compressed_bytes: usize,
     exempt: ExemptBytes,
 }
 
 impl SegmentBuilder {
     pub fn new(head: Head, settings: ReplaySettings) -> SegmentBuilder {
-        SegmentBuilder {
-            name: SegmentName {
-                timeline: head.timeline,
-                start: head.next_index,
-                end: head.next_index,
-                time_ms_min: 0,
-                time_ms_max: 0,
-            },
-            header: ObjectHeader {
-                settings,
-                previous_term: head.last_term,
-                previous_fingerprint: head.last_fingerprint,
-                membership: Vec::new(),
-            },
+        let mut builder = SegmentBuilder {
+            name: SegmentName::default(),
+            settings,
             head,
-            compressor: BlockCompressor::default(),
+            object: ObjectEncoder::default(),
+            open_block: Vec::new(),
             started: Instant::now(),
             compression_time: Duration::ZERO,
-            open_block: Vec::new(),
-            blocks: Vec::new(),
-            compressed_bytes: 0,
             exempt: ExemptBytes::default(),
+        };
+        builder.start_segment();
+        builder
+    }
+
+    fn start_segment(&mut self) {
+        let head = &self.head;
+        self.name = SegmentName {
+            timeline: head.timeline,
+            start: head.next_index,
+            end: head.next_index,
+            ..SegmentName::default()
+        };
+        let header = ObjectHeader {
+            settings: self.settings.clone(),
+            previous_term: head.last_term,
+            previous_fingerprint: head.last_fingerprint,
+            membership: Vec::new(),
+        };
+        // Release the buffer after a huge entry, or once the load is gone.
+        if !(ARCHIVE_BLOCK_BYTES..2 * ARCHIVE_SEGMENT_BYTES).contains(&self.object.bytes.len()) {
+            self.object.bytes = Vec::new();
         }
+        self.object.start(&header.to_json());
+        (self.started, self.compression_time) = (Instant::now(), Duration::ZERO);
+        self.exempt_from_maxmemory();
+    }
+
+    fn exempt_from_maxmemory(&mut self) {
+        self.exempt
+            .set((self.object.bytes.capacity() + self.open_block.capacity()) as u64);
     }
 
     /// # Panics
@@ -117,30 +135,34 @@ impl SegmentBuilder {
     fn close_block(&mut self) {
         let now = Instant::now();
         let budget = (now - self.started) * *CPUS * ARCHIVE_COMPRESSION_CPU_PERCENT / 100;
-        self.compressor.set_fast(self.compression_time > budget);
-        let block = self.compressor.compress(&self.open_block);
+        self.object.push(
+            &self.open_block,
+            if self.compression_time > budget {
+                FAST_ZSTD_LEVEL
+            } else {
+                ZSTD_LEVEL
+            },
+        );
         self.compression_time += now.elapsed();
         self.open_block.clear();
-        self.compressed_bytes += block.0.len();
-        self.exempt
-            .set((self.compressed_bytes + self.open_block.capacity()) as u64);
-        self.blocks.push(block);
+        self.exempt_from_maxmemory();
     }
 
     pub fn is_full(&self) -> bool {
-        self.compressed_bytes >= ARCHIVE_SEGMENT_BYTES
+        self.object.bytes.len() >= ARCHIVE_SEGMENT_BYTES
     }
 
-    /// Stores the segment, unless it is empty. Returns the head, for the caller to store.
+    /// Stores the segment, unless it is empty, and starts the next. The caller stores the head.
     ///
     /// # Errors
-    /// The location is unavailable.
-    pub fn store(mut self, folder: &GroupFolder) -> Result<Head, String> {
+    /// The location is unavailable. The builder is then of no more use.
+    pub fn store(&mut self, folder: &GroupFolder) -> Result<(), String> {
         if self.name.end > self.name.start {
             self.close_block();
-            folder.put(&self.name.to_string(), &self.header.to_json(), self.blocks)?;
+            folder.put(&self.name.to_string(), &mut self.object)?;
         }
-        Ok(self.head)
+        self.start_segment();
+        Ok(())
     }
 }
 

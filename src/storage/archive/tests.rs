@@ -35,7 +35,8 @@ fn store_segment(folder: &GroupFolder, indexes: Range<u64>, history: &str) {
     };
     let mut segment = SegmentBuilder::new(head, ReplaySettings::default());
     indexes.for_each(|index| segment.push(&record(index, history), Some(index * DAY_MS)));
-    folder.write_head(&segment.store(folder).unwrap()).unwrap();
+    segment.store(folder).unwrap();
+    folder.write_head(&segment.head).unwrap();
 }
 
 fn store_base(folder: &GroupFolder, next_index: u64) {

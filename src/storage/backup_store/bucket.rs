@@ -127,7 +127,7 @@ impl Bucket {
         })
     }
 
-    pub fn put(&self, folder: &str, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+    pub fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), String> {
         let stored = self
             .runtime
             .block_on(self.store.put(&object_key(folder, name), bytes.into()));

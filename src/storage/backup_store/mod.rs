@@ -40,6 +40,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
@@ -234,7 +236,7 @@ impl Location {
     }
 
     /// Stores a file that only its owner may read. In a bucket, that takes one request.
-    pub(in crate::storage) fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+    pub(in crate::storage) fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
         if let Location::Bucket(bucket, folder) = self {
             return bucket.put(folder, name, bytes);
         }
