@@ -31,7 +31,10 @@ pub const ARCHIVE_BASE_RETRY_INTERVALS: u32 = 6;
 pub const ARCHIVE_READ_INDEX_TIMEOUT_MS: u64 = 1000;
 
 /// How long a stopping node waits for its last entries to be archived.
-pub const ARCHIVE_SHUTDOWN_TIMEOUT_MS: u64 = 3000;
+pub const ARCHIVE_SHUTDOWN_TIMEOUT_MS: u64 = 5000;
+
+/// The same for a node that still leads other voters, which elect no successor until it is gone.
+pub const ARCHIVE_LEADER_SHUTDOWN_TIMEOUT_MS: u64 = 200;
 
 /// How long a new group keeps the checkpoint from before its split for its first base.
 pub const ARCHIVE_SPLIT_BASE_MS: u64 = 30_000;

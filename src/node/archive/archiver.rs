@@ -307,14 +307,20 @@ impl Archiver<'_> {
         };
         match continuity {
             _ if self.idle_time >= self.interval() * idle_intervals_min => {
-                self.start_timeline(continuity, view).map(|()| true)
+                self.start_timeline(continuity, view)
             }
             Continuity::Differs => Err(DIFFERS_REASON.into()),
             _ => Ok(false),
         }
     }
 
-    fn start_timeline(&mut self, continuity: Continuity, view: &LogView) -> Result<(), String> {
+    /// Returns false if another node has written the head meanwhile.
+    fn start_timeline(&mut self, continuity: Continuity, view: &LogView) -> Result<bool, String> {
+        let listed = Inventory::list(&self.folder)?.newest_timeline();
+        let timeline = listed.max(self.newest_timeline) + 1;
+        if self.folder.read_head()? != self.head {
+            return Ok(false);
+        }
         let reason = match continuity {
             Continuity::Differs => DIFFERS_REASON,
             Continuity::Purged => PURGED_REASON,
@@ -326,10 +332,7 @@ impl Archiver<'_> {
                 ..head
             })?;
         }
-        let timeline = Inventory::list(&self.folder)?
-            .newest_timeline()
-            .max(self.newest_timeline)
-            + 1;
+
         // An older checkpoint would give the new history times that belong to the previous one.
         let request = if continuity == Continuity::Differs {
             Request::NewBase
@@ -357,7 +360,7 @@ impl Archiver<'_> {
         self.maintenance
             .start(self.link, &self.folder, &head, Some(base));
         (self.head, self.newest_timeline) = (Some(head), timeline);
-        Ok(())
+        Ok(true)
     }
 
     fn new_segment(&self) -> SegmentBuilder {

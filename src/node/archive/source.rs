@@ -16,8 +16,8 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::Fatal;
 use crate::base::limits::{
-    ARCHIVE_BLOCK_BYTES, ARCHIVE_READ_INDEX_TIMEOUT_MS, ARCHIVE_SHUTDOWN_TIMEOUT_MS,
-    ARCHIVE_SPLIT_BASE_MS,
+    ARCHIVE_BLOCK_BYTES, ARCHIVE_LEADER_SHUTDOWN_TIMEOUT_MS, ARCHIVE_READ_INDEX_TIMEOUT_MS,
+    ARCHIVE_SHUTDOWN_TIMEOUT_MS, ARCHIVE_SPLIT_BASE_MS,
 };
 use crate::base::metrics::ArchiveInfo;
 use crate::base::slot_set::SlotSet;
@@ -181,9 +181,17 @@ impl ArchiveSource {
     pub async fn stop(&self) {
         self.shared.lock().is_stopping = true;
         self.thread.thread().unpark();
-        let deadline = Instant::now() + Duration::from_millis(ARCHIVE_SHUTDOWN_TIMEOUT_MS);
+        let started = Instant::now();
         while !self.thread.is_finished() {
-            if Instant::now() > deadline {
+            let status = self.group.status();
+            let timeout_ms = match status.is_leader
+                && status.has_quorum
+                && self.group.state().voters.len() > 1
+            {
+                true => ARCHIVE_LEADER_SHUTDOWN_TIMEOUT_MS,
+                false => ARCHIVE_SHUTDOWN_TIMEOUT_MS,
+            };
+            if started.elapsed() > Duration::from_millis(timeout_ms) {
                 return tracing::warn!("stopping before the last entries are archived");
             }
             // The shards have stopped.

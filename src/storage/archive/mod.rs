@@ -7,7 +7,7 @@
 //! | object | content |
 //! |---|---|
 //! | `TIMELINE-INDEX-TIME.base` | A *base*: the state before entry `INDEX`, which the group had reached by `TIME`. |
-//! | `TIMELINE-START-END-MIN-MAX.log` | A *segment*: the records from `START` to before `END`, stamped `MIN` to `MAX`. |
+//! | `TIMELINE-START-END-MIN-MAX.log` | A *segment*: records from `START` to before `END`, stamped `MIN` to `MAX`. |
 //! | `head` | How far the newest timeline is complete. The only object that changes. |
 //! | `TIMELINE.end` | The last head of an earlier timeline, with the reason for the gap. |
 //!

@@ -63,7 +63,7 @@ pub fn run(arguments: &Arguments, slots: Option<SlotSet>) -> Result<(), Failure>
         arguments.value("--dir"),
         arguments.has("--to"),
     ) else {
-        return Err("a restore from an archive takes one ARCHIVE and --dir; `quorate import` then copies keys to a cluster".into());
+        return Err("a restore from an archive takes one ARCHIVE and --dir, but no --to".into());
     };
     let directory = NewDirectory::check(path)?;
     let cpus = std::thread::available_parallelism()
