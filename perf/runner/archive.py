@@ -14,6 +14,7 @@ CPUS = "0,1"
 # Pipeline depth and value size. The values are random letters.
 LOADS = [(1, 32), (16, 32), (1, 1024)]
 SLICES = 4
+ONE_NODE = ["--durability", "low", "--checkpoint-log-size", "1024gb"]
 
 
 def write(generator: Path, server: harness.Server, pipeline: int, value_bytes: int, seconds: float) -> float:
@@ -61,23 +62,38 @@ def restart(binary: Path, folder: str, options: Sequence[object]) -> float:
         return time.monotonic() - started
 
 
+def compare(binary: Path, title: str, folder: str, archive: str, rounds: int) -> None:
+    for cores in (1, 2):
+        runs = [(restart(binary, folder, [*ONE_NODE, "--cores", cores]), *restore(binary, archive, cores))
+                for _ in range(rounds)]
+        restart_s, restore_s, peak_mb = (statistics.median(run[at] for run in runs) for at in range(3))
+        harness.row(title, cores, restart_s, restore_s, restart_s / restore_s, round(peak_mb))
+
+
 def replay(binary: Path, generator: Path, pipeline: int, rounds: int) -> None:
     """Grows one log in two steps, and replays it after each."""
-    options = ["--durability", "low", "--checkpoint-log-size", "1024gb"]
     with ExitStack() as stack:
         folder, archive, writes = harness.directory(stack), harness.directory(stack), 0
         for seconds in (4, 16):
             with ExitStack() as running:
-                server = harness.quorate(running, binary, [*options, "--archive-dir", archive], CPUS, folder)
+                server = harness.quorate(running, binary, [*ONE_NODE, "--archive-dir", archive], CPUS, folder)
                 writes += int(write(generator, server, pipeline, 32, seconds) * seconds)
                 server.process.terminate()
                 server.process.wait(harness.TIMEOUT_S)
-            for cores in (1, 2):
-                runs = [(restart(binary, folder, [*options, "--cores", cores]), *restore(binary, archive, cores))
-                        for _ in range(rounds)]
-                restart_s, restore_s, peak_mb = (statistics.median(run[at] for run in runs) for at in range(3))
-                harness.row(f"{writes / 1e6:.1f} million, P={pipeline}", cores, restart_s, restore_s,
-                            restart_s / restore_s, round(peak_mb))
+            compare(binary, f"a log of {writes / 1e6:.1f} million `SET`, P={pipeline}", folder, archive, rounds)
+
+
+def load_base(binary: Path) -> None:
+    with ExitStack() as stack:
+        folder, archive = harness.directory(stack), harness.directory(stack)
+        with ExitStack() as running:
+            server = harness.quorate(running, binary, ONE_NODE, CPUS, folder)
+            harness.benchmark(server, ["-t set -n 3000000 -r 2000000000 -P 64 -d 32".split()])
+            server.ask("SAVE")
+        with ExitStack() as running:
+            server = harness.quorate(running, binary, ["--archive-dir", archive], CPUS, folder)
+            harness.until(lambda: server.info("persistence")["archive_last_base_time"] != "0", "the base")
+        compare(binary, "a checkpoint of 3 million keys", folder, archive, 1)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -94,7 +110,8 @@ def main(arguments: Sequence[str]) -> int:
                         f"{min(ratios):.2f} to {max(ratios):.2f}", f"{share:.1f}")
         print()
     if "replay" in options.parts:
-        harness.header("log of `SET`", "cores", "restart s", "restore s", "× as fast", "restore's peak MB")
+        harness.header("from", "cores", "restart s", "restore s", "× as fast", "restore's peak MB")
         for pipeline in (1, 16):
             replay(options.quorate, generator, pipeline, min(options.rounds, 3))
+        load_base(options.quorate)
     return 0
