@@ -14,7 +14,9 @@ cp "$1" "$2/root/package.deb"
 cp "$3" "$2/root/unit.py"
 # Nothing of this machine is to start it.
 rm -rf "$2/root/run/systemd/system"
+chroot "$2/root" env TMPDIR=/tmp lintian --allow-root --no-cfg --fail-on error,warning /package.deb
 chroot "$2/root" dpkg -i /package.deb
+[ "$(chroot "$2/root" stat -c %G:%a /etc/quorate/quorate.conf)" = quorate:640 ]
 for file in man/man1/quorate.1.gz bash-completion/completions/quorate doc/quorate/alerts.yml; do
     dpkg-deb --contents "$1" | grep "usr/share/$file"
 done
