@@ -2,6 +2,21 @@
 groups:
   - name: quorate
     rules:
+      - alert: QuorateClusterUnavailable
+        # Not aggregated: an isolated node has its own verdict, and a job may scrape several clusters.
+        expr: quorate_cluster_health{health="unavailable"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports the cluster as unavailable; quorate status shows why"
+
+      - alert: QuorateClusterDegraded
+        expr: quorate_cluster_health{health="degraded"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports the cluster as degraded; quorate status shows why"
+
       - alert: QuorateNodeDown
         # The targets that were quorate nodes within the last day, whatever their job is called.
         expr: up == 0 and on (job, instance) present_over_time(quorate_raft_term[1d])

@@ -14,6 +14,9 @@ pub const WITHHELD_VOTE_MESSAGE: &str = "a machine crash may have lost writes ac
     rebooted nodes do not vote until every voter is back. Start the missing voters, or restart the rebooted nodes \
     with --cluster-vote-after-loss yes, which gives up those writes";
 
+/// Why a node that is no longer a member refuses commands.
+pub const REMOVED_MESSAGE: &str = "this node was removed from its cluster: connect to a member";
+
 /// Why a proposal or a read could not be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unavailable {

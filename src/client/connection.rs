@@ -8,12 +8,15 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use crate::base::config::{Config, Name};
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX};
-use crate::base::metrics::{BackupInfo, Counters, count_error_reply, count_if_error};
+use crate::base::metrics::{
+    BackupInfo, Counters, RequestSample, count_error_reply, count_if_error,
+};
 use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::data::acl::User;
@@ -115,6 +118,10 @@ pub struct Client {
     pub awaits_replicas: bool,
     /// The next request waits for a `CLIENT PAUSE` to end, or for a starting node to load its ACL users.
     pub is_postponed: bool,
+    /// When the next request was first dispatched, if it had to wait.
+    pub postponed_since: Option<Instant>,
+    /// The reply slot whose request is being timed.
+    timed_reply: Option<Box<(u32, RequestSample)>>,
     /// Log index of the last write that unblocked this client.
     pub unblocking_write_index: u64,
     pub blocking: BlockingState,
@@ -581,10 +588,29 @@ impl Client {
                         .push(std::mem::take(value), &mut self.out);
                     length
                 }
-                _ => return,
+                _ => break,
             };
             self.reply_slots.pop_front();
             self.oldest_seq = self.oldest_seq.wrapping_add(1);
+        }
+        if let Some(&(seq, sample)) = self.timed_reply.as_deref()
+            && self.has_output_reply(seq)
+        {
+            self.timed_reply = None;
+            sample.mark_answered();
+        }
+    }
+
+    /// Times the last request until its reply is ready. A connection times one outstanding request at a time.
+    pub fn time_last_reply(&mut self, sample: RequestSample) {
+        let seq = self.next_reply_seq().wrapping_sub(1);
+        match self.timed_reply.as_deref_mut() {
+            Some((_, earlier)) if earlier.is_write == sample.is_write => {
+                earlier.weight = earlier.weight.saturating_add(sample.weight)
+            }
+            Some(_) => {}
+            None if self.reply_slots.is_empty() => sample.mark_answered(),
+            None => self.timed_reply = Some(Box::new((seq, sample))),
         }
     }
 

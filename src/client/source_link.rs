@@ -76,10 +76,13 @@ pub fn source_info_fields(
     }
     if let Some(status) = status.filter(|_| source.is_active()) {
         let lag_bytes = status.offset_received.saturating_sub(position.offset);
-        let idle_ms = now_ms.saturating_sub(status.last_io_ms);
+        let idle_s = match status.last_io_ms {
+            0 => -1,
+            at_ms => (now_ms.saturating_sub(at_ms) / 1000) as i64,
+        };
         add("_link", link_status(source, Some(status)));
         add("_lag_bytes", lag_bytes.to_string());
-        add("_lag_seconds", (idle_ms / 1000).to_string());
+        add("_lag_seconds", idle_s.to_string());
         add("_loaded_bytes", status.loaded_bytes.to_string());
         add(
             "_cluster_enabled",

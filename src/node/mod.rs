@@ -10,6 +10,7 @@
 //! | `archive`, `restore` | write the archive; replay it into a new data directory |
 //! | `peer_dispatch` | maps each RPC from another node to its handler |
 //! | `groups` | partitioning over several Raft groups: splitting a group, and forwarding commands to other groups |
+//! | `health` | the verdict on the whole cluster |
 //! | `cluster` | bootstrap, membership, and RPCs between nodes |
 //!
 //! Pub/sub, client tracking, eventually consistent databases and `PSYNC` are modules of their own, with private state.
@@ -32,6 +33,7 @@ mod cluster;
 mod core;
 mod event_loop;
 mod groups;
+pub(crate) mod health;
 mod order;
 mod peer_dispatch;
 mod raft_core;
@@ -41,7 +43,7 @@ mod request;
 pub(crate) mod restore;
 mod script_watch;
 
-pub(crate) use cluster::membership::{BootstrapMode, advertised_address};
+pub(crate) use cluster::membership::{BootstrapMode, advertised_address, check_certificate_name};
 pub use cluster::view::{
     ClusterChange, ClusterCounters, ClusterView, DigestView, Indexes, MemberView,
 };

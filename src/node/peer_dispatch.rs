@@ -83,6 +83,8 @@ impl PeerDispatcher {
             PeerCall::CheckpointTurn => ready(rpc.handle_checkpoint_turn(from, &request[1..])),
             PeerCall::IsMember => ready(cluster.handle_is_member(&request)),
             PeerCall::BootstrapPromise => Box::pin(cluster.clone().handle_promise(request)),
+            PeerCall::NodeInfo => rpc.info_requests.enqueue(),
+            PeerCall::CheckpointSize => ready(rpc.transport.on_checkpoint_size(&request[1..])),
             PeerCall::HandoffOffer => Box::pin(cluster.clone().handle_handoff_offer()),
             PeerCall::SentinelReferral => ready(cluster.handle_sentinel_referral()),
 

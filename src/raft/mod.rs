@@ -69,8 +69,9 @@ pub use lineage::{
     EPOCH_MAX, SplitStep, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
 };
 pub use network::{
-    Architecture, CallError, PeerAuthSettings, PeerCall, PeerCertificates, PeerConnection,
-    PeerHandler, Transport, TransportCounters, TransportOptions, response,
+    Architecture, CallError, CheckpointProgress, ConnectError, PeerAuthSettings, PeerCall,
+    PeerCertificates, PeerConnection, PeerHandler, Transport, TransportCounters, TransportOptions,
+    response,
 };
 
 /// Allocates the lookup tables that openraft's histograms share, once per process. They take 26 MB in a build that

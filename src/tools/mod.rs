@@ -11,6 +11,8 @@
 //! | `compare` | compares the data of two servers | `compare.rs` |
 //! | `cutover` | switches from a Redis master to the cluster that replicates it | `cutover/` |
 //! | `status` | shows a cluster's members and health | `status/` |
+//! | `member` | changes the members or the leader | `member/` |
+//! | `cert` | creates TLS certificates | `cert.rs` |
 //! | `rebalance` | evens out the memory of the Raft groups, or drains one | `rebalance/` |
 //! | `check-config` | checks a configuration without starting a node | `check_config/` |
 //! | `help`, `completions`, `man` | document the command line | `manual.rs` |
@@ -38,6 +40,7 @@ mod archive;
 mod arguments;
 mod backup;
 mod bookmark;
+mod cert;
 mod check_config;
 mod compare;
 mod cutover;
@@ -54,6 +57,7 @@ mod link;
 mod loader;
 mod manifest;
 mod manual;
+mod member;
 mod new_directory;
 mod options;
 mod outcome;
@@ -107,6 +111,8 @@ enum EntryPoint {
 
 const TOOLS: &[Tool] = &[
     status::TOOL,
+    member::TOOL,
+    cert::TOOL,
     check_config::TOOL,
     import::TOOL,
     export::TOOL,

@@ -14,6 +14,9 @@ pub const SOURCE_PREFIX: &str = "--source-";
 pub const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 pub const SOURCE_PASSWORD_ENV: &str = "QUORATE_SOURCE_AUTH";
 
+/// A node on this machine with the default settings.
+pub const LOCAL_SERVER: &str = "127.0.0.1:6379";
+
 pub const SERVER_ADDRESS_HELP: &str = "\
 A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).";
 

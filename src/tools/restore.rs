@@ -70,7 +70,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let open = || {
         let mut backups = Vec::new();
         for argument in &arguments.positional {
-            backups.extend(locate_backups(argument, wanted.as_ref())?);
+            backups.extend(locate_backups(argument, wanted.as_ref(), "restoring")?);
         }
         let source = Source::from_files(arguments, &backups)?;
         // The files of a multi-part AOF are one backup.
@@ -168,9 +168,11 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
 }
 
 /// Resolves an argument to the file it names, or to the newest backups in a folder, with the slots to load from each.
-fn locate_backups(
+/// Each choice is printed after `verb`.
+pub fn locate_backups(
     argument: &str,
     wanted: Option<&SlotSet>,
+    verb: &str,
 ) -> Result<Vec<(PathBuf, SlotSet)>, String> {
     let is_file = match Path::new(argument).metadata() {
         Ok(found) => !found.is_dir(),
@@ -186,7 +188,7 @@ fn locate_backups(
     if newest.files.is_empty() {
         if GroupFolder::find_all(&location).is_ok_and(|groups| !groups.is_empty()) {
             return Err(format!(
-                "{argument} is an archive: add --until TIME, --until latest or --before-index N"
+                "{argument} is an archive: quorate restore needs --until TIME, --until latest or --before-index N"
             ));
         }
         let qualifier = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
@@ -199,8 +201,8 @@ fn locate_backups(
     for (path, slots) in &newest.files {
         let name = path.strip_prefix(location.path("")).unwrap_or(path);
         match wanted {
-            Some(_) => outln!("restoring slots {slots} from {}", name.display()),
-            None => outln!("restoring {}", name.display()),
+            Some(_) => outln!("{verb} slots {slots} from {}", name.display()),
+            None => outln!("{verb} {}", name.display()),
         }
     }
     // The slots recorded in a file take precedence over its folder's name.

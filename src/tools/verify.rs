@@ -1,15 +1,16 @@
 //! `quorate verify`: checks that a file is intact, and holds only data that quorate supports.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Command;
 
 use crate::base::limits::DATABASES;
+use crate::base::slot_set::SlotSet;
 use crate::data::rdb::{Item, read_value};
 use crate::data::value::EncodingLimits;
 use crate::net::resp::parse_int;
-use crate::storage::backup_store::SLOTS_FIELD;
+use crate::storage::backup_store::{SLOTS_FIELD, is_s3_url, missing_slots, parse_slots};
 
 use super::arguments::Arguments;
 use super::groups::record_missing_slots;
@@ -20,7 +21,8 @@ use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::records::{InputRecord, each_record};
 use super::replay::{is_ignored_command, resolve_aof_command};
-use super::{EntryPoint, Tool};
+use super::restore::locate_backups;
+use super::{EntryPoint, Tool, manifest};
 
 pub const TOOL: Tool = Tool {
     name: "verify",
@@ -33,15 +35,27 @@ types, commands and databases that quorate does not have. It runs no command and
 };
 
 fn define_arguments(command: Command) -> Command {
-    with_file_only_options(command.arg(positional("FILE", "The file; - for standard input")))
+    with_file_only_options(command.arg(positional("FILE", "The file; - for standard input; or a folder, for the backups that restore would take from it")))
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut omissions = Omissions::default();
-    for input in open_all(Path::new(&arguments.positional[0]))? {
-        let mut db = 0;
+    let argument = &arguments.positional[0];
+    let paths = locate_files(argument)?;
+    let mut held = Vec::new();
+    let inputs = paths
+        .iter()
+        .map(|path| open_all(path))
+        .collect::<Result<Vec<_>, _>>()?;
+    for input in inputs.into_iter().flatten() {
+        let (mut db, mut slots) = (0, SlotSet::all());
         let length = each_record(&input, &mut |record, offset| {
+            if let InputRecord::Item(Item::Aux(name, value), _) = &record
+                && *name == SLOTS_FIELD.as_bytes()
+            {
+                slots = parse_slots(value)?;
+            }
             let category = check_record(record, &mut db, &mut omissions);
             if let Some(category) =
                 category.map_err(|reason| format!("{input}: at byte {offset}: {reason}"))?
@@ -51,11 +65,40 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             Ok(())
         })?;
         outln!("{input}: {length} bytes, intact");
+        held.push(slots);
+    }
+    if paths != [Path::new(argument)] {
+        let missing = missing_slots(&held)
+            .map_err(|twice| format!("two of the backups hold slots {twice}"))?;
+        if !missing.is_empty() {
+            omissions.add_once(&format!(
+                "the keys of slots {missing}, which no backup holds"
+            ));
+        }
     }
     for (category, count) in counts {
         outln!("  {count} x {category}");
     }
     omissions.finish(arguments)
+}
+
+/// The argument itself, unless it is a folder of backups.
+fn locate_files(argument: &str) -> Result<Vec<PathBuf>, String> {
+    let path = Path::new(argument);
+    let as_file = || Ok(vec![path.into()]);
+    let is_aof = matches!(manifest::find(path), Ok(Some(_)));
+    if is_aof || !path.is_dir() && !is_s3_url(path) {
+        return as_file();
+    }
+    match locate_backups(argument, None, "verifying") {
+        Ok(backups) => Ok(backups.into_iter().map(|(path, _)| path).collect()),
+        // An object may have any name.
+        Err(_) if is_s3_url(path) => as_file(),
+        Err(reason) if !reason.ends_with("no backup found") => Err(reason),
+        Err(reason) => Err(manifest::find(path)
+            .err()
+            .map_or(reason.clone(), |other| format!("{reason}\n{other}"))),
+    }
 }
 
 /// Validates a record, and returns the category to count it in. `db` is the database that an AOF has selected.

@@ -23,6 +23,7 @@ import os
 import re
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -61,12 +62,26 @@ ARCHIVING_NODE = """
 """
 
 RECIPES = {
-    "quick-start": Recipe("README.md"),
+    "quick-start": Recipe("README.md", after="quorate status | grep health  # prints health:  healthy"),
+    "secure-cluster": Recipe(
+        "docs/security.md",
+        before="SHOP_PASSWORD=recipe",
+        after="""
+            stat -c %a quorate.conf tls/*.key | uniq  # prints 600
+            quorate member can-stop --server 10.0.0.2:6379 --timeout 15 $TLS
+            REDISCLI_AUTH=recipe redis-cli $TLS -h 10.0.0.3 --user shop SET shop:a 1  # wait for OK
+            env -u REDISCLI_AUTH redis-cli $TLS -h 10.0.0.3 GET shop:a  # prints NOAUTH Authentication required.
+            ! redis-cli -h 10.0.0.3 PING
+            curl -sf --cacert tls/ca.pem -u "default:$REDISCLI_AUTH" https://10.0.0.1:8379/ | grep -c '<h1'  # prints 1
+            openssl verify -x509_strict -CAfile tls/ca.pem tls/10.0.0.1.pem
+        """,
+    ),
     "cluster": Recipe("README.md", after="redis-cli -h 10.0.0.2 WITH DURABILITY all SET k v  # prints OK"),
     "bootstrap": Recipe(
         "docs/cluster.md",
         after="""
             redis-cli -h 10.0.0.4 RAFT LEADER  # prints 10.0.0.2:6379
+            stat -c %a quorate.conf  # prints 600
             redis-cli -h 10.0.0.4 INFO raft | grep -c ^raft_member  # prints 3
             redis-cli -h 10.0.0.4 WITH DURABILITY all SET k v  # prints OK
         """,
@@ -160,9 +175,10 @@ def unknown_markers() -> list[str]:
     return [f"{page}: {name}" for page, name in sorted(found - known)]
 
 
-def answers(host: str) -> bool:
+def answers(host: str, tls: ssl.SSLContext | None) -> bool:
     try:
-        with socket.create_connection((host, PORT), timeout=1) as connection:
+        plain = socket.create_connection((host, PORT), timeout=1)
+        with tls.wrap_socket(plain, server_hostname=host) if tls else plain as connection:
             connection.sendall(b"DBSIZE\r\n")
             return connection.recv(100).startswith((b":", b"-NOAUTH"))
     except OSError:
@@ -227,7 +243,9 @@ class Shell:
 
     def await_servers(self) -> None:
         deadline = time.monotonic() + COMMAND_TIMEOUT_S
-        while not all(answers(host) for host, _ in self.starting):
+        ca = self.home / "tls/ca.pem"
+        tls = ssl.create_default_context(cafile=ca) if ca.exists() else None
+        while not all(answers(host, tls) for host, _ in self.starting):
             for host, server in self.starting:
                 if server.poll() is not None:
                     raise Failure(f"the server at {host} exited with status {server.returncode}")

@@ -23,7 +23,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ("storage::", &["lsm", "log", "checkpoint", "backup_store", "archive"]),
     ("features::", &["changes", "eventual pubsub tracking", "replicaof"]),
     ("node::", &[
-        "raft_status script_watch", "order", "cluster", "archive groups", "peer_dispatch", "raft_core", "core restore", "request", "event_loop",
+        "raft_status script_watch", "order", "cluster", "archive groups health", "peer_dispatch", "raft_core", "core restore", "request", "event_loop",
     ]),
     ("server::", &["socket", "inprocess", "assembly"]),
     ("api::", &["embed", "http"]),

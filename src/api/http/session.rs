@@ -114,19 +114,26 @@ impl<'s> HttpSession<'s> {
                 .chain(level.split(' '))
                 .map(str::as_bytes)
         };
-        let dry_run = [b"ACL", &b"DRYRUN"[..], self.user_name(), b"WITH"].into_iter();
-        let dry_run = dry_run.chain(words()).chain([&b"PING"[..]]);
-        let verdict = self
-            .session
-            .execute_freely(dry_run)
-            .ignoring_renames()
-            .await;
-        if !verdict.is_ok_and(|verdict| verdict.as_str() == Some("OK")) {
+        let with = std::iter::once(&b"WITH"[..])
+            .chain(words())
+            .chain([&b"PING"[..]]);
+        if !self.may_run(&Vec::from_iter(with)).await {
             // Run as the user, so that a denial is recorded in `ACL LOG`.
             let client = std::iter::once(&b"CLIENT"[..]).chain(words());
             self.session.execute(client).ignoring_renames().await?;
         }
         Ok(())
+    }
+
+    /// Whether the user's ACL rules allow a command. A denial is not logged.
+    pub async fn may_run(&self, command: &[&[u8]]) -> bool {
+        let dry_run = [&[b"ACL", &b"DRYRUN"[..], self.user_name()][..], command].concat();
+        let verdict = self
+            .session
+            .execute_freely(dry_run)
+            .ignoring_renames()
+            .await;
+        verdict.is_ok_and(|verdict| verdict.as_str() == Some("OK"))
     }
 
     fn user_name(&self) -> &[u8] {

@@ -77,6 +77,14 @@ impl Config {
         self.show(Name::JoinAs) == "learner"
     }
 
+    /// The highest cluster version to which this node agrees.
+    pub fn cluster_version_max(&self) -> u16 {
+        match self.int_value(Name::ClusterVersionMax) {
+            0 => u16::MAX,
+            limit => limit as u16,
+        }
+    }
+
     /// The number of Raft groups that a new cluster starts with.
     pub fn initial_groups(&self) -> u16 {
         self.show(Name::Groups).parse().unwrap_or(1)
@@ -199,6 +207,9 @@ impl Config {
 
     fn check_raft_group_settings(&self) -> Result<(), String> {
         let (groups, expected) = (usize::from(self.initial_groups()), self.expected_peers());
+        if groups > 1 && self.cluster_version_max() == 1 {
+            return Err("groups needs cluster version 2: raise cluster-version-max".into());
+        }
         if self.joins_as_learner() && self.join().is_empty() {
             return Err("join-as learner requires join".into());
         }

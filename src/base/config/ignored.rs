@@ -46,7 +46,7 @@ const TLS_RELOAD: Effect = Ignored("send SIGHUP or use CONFIG SET to reload cert
 const IMPORT_MODE: Effect = Ignored("keys always expire; use REPLICAOF or quorate import");
 const ZONE: Effect = Ignored("see zone");
 const SLOT_MIGRATION_AND_STATS: Effect =
-    Ignored("slots move only by RAFT SPLIT, and there are no per-slot statistics");
+    Ignored("slots move by RAFT SPLIT and RAFT MOVE, and there are no per-slot statistics");
 const UNSUPPORTED_TYPES: Effect = Ignored("arrays and vector sets are not supported");
 const EVENT_LOOP: Effect = Ignored("each core schedules its own I/O");
 const TRANSPORTS: Effect = Ignored("Multipath TCP and RDMA are not supported");

@@ -16,6 +16,7 @@
 //! - `descriptors.rs`: open files
 //! - `restart.rs`: crashes and clocks
 //! - `handoff.rs`: sending clients to another node
+//! - `health.rs`: health reports
 //!
 //! Names end in their unit, followed by `MAX` or `MIN` for a bound. `SOFT` marks a limit that a single large item may
 //! exceed.
@@ -39,6 +40,7 @@ mod eviction;
 mod failover;
 mod groups;
 mod handoff;
+mod health;
 mod peers;
 mod pops;
 mod pubsub;
@@ -57,6 +59,7 @@ pub use eviction::*;
 pub use failover::*;
 pub use groups::*;
 pub use handoff::*;
+pub use health::*;
 pub use peers::*;
 pub use pops::*;
 pub use pubsub::*;

@@ -12,6 +12,7 @@ use super::commands::CommandMetrics;
 use super::error_replies::take_error_replies;
 use super::events::LatencyEvents;
 use super::iteration::IterationBudget;
+use super::request_latency::RequestLatencies;
 use super::stages::StageLatencies;
 use super::timing::Timing;
 
@@ -140,6 +141,7 @@ pub struct CoreMetrics {
     pub commands: CommandMetrics,
     pub errors: ErrorCounts,
     pub stage_latencies: StageLatencies,
+    pub request_latencies: RequestLatencies,
     pub command_logs: [CommandLog; CommandLogKind::ALL.len()],
     pub acl_log: AclLog,
     pub iteration_budget: IterationBudget,
@@ -184,6 +186,7 @@ impl CoreMetrics {
         self.commands.merge(&other.commands);
         self.errors.merge(&other.errors);
         self.stage_latencies.merge(&other.stage_latencies);
+        self.request_latencies.merge(&other.request_latencies);
         self.latency_events.merge(&other.latency_events);
     }
 

@@ -33,7 +33,7 @@ const REDIS_METRICS: &[ScalarMetric] = &[
     ("connected_clients", GAUGE, "Connected clients.", |stats| stats.clients.connected as f64),
     ("blocked_clients", GAUGE, "Clients blocked on a key, on replication or by CLIENT PAUSE.", |stats| stats.clients.blocked as f64),
     ("max_clients", GAUGE, "The maxclients limit.", |stats| stats.clients.clients_max as f64),
-    ("connected_slaves", GAUGE, "Other members connected to this leader.", |stats| field_number(&stats.replication, "connected_slaves")),
+    ("connected_slaves", GAUGE, "Data nodes and Redis replicas that replicate from this node.", |stats| field_number(&stats.replication, "connected_slaves")),
     ("memory_used_bytes", GAUGE, "Allocated memory in bytes.", |stats| stats.memory.used_bytes.max(stats.memory.dataset_bytes) as f64),
     ("memory_used_rss_bytes", GAUGE, "Resident set size in bytes.", |stats| stats.memory.rss_bytes as f64),
     ("memory_used_peak_bytes", GAUGE, "Peak allocated memory in bytes.", |stats| stats.memory.used_bytes_peak as f64),
@@ -184,6 +184,7 @@ pub fn render_prometheus(snapshot: &MetricsSnapshot) -> String {
             page.write_sample(&name, &[], value(snapshot));
         }
     }
+    write_health_metrics(&mut page, snapshot);
     write_instance_metrics(&mut page, snapshot);
     write_replicaof_metrics(&mut page, &snapshot.replication);
     write_raft_member_metrics(&mut page, &snapshot.raft);
@@ -195,6 +196,34 @@ pub fn render_prometheus(snapshot: &MetricsSnapshot) -> String {
     write_database_metrics(&mut page, snapshot);
     write_histograms(&mut page, snapshot);
     page.0
+}
+
+fn write_health_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
+    let Some(health) = &snapshot.health else {
+        return;
+    };
+    let (verdict, problems) = ("quorate_cluster_health", "quorate_cluster_problems");
+    page.write_family_header(
+        verdict,
+        GAUGE,
+        "1 for the verdict on the whole cluster: healthy, degraded or unavailable.",
+    );
+    for name in ["healthy", "degraded", "unavailable"] {
+        page.write_sample(
+            verdict,
+            &[("health", name)],
+            u8::from(name == health.verdict),
+        );
+    }
+    page.write_family_header(
+        problems,
+        GAUGE,
+        "The cluster's problems of a kind, with the next step.",
+    );
+    for (labels, count) in &health.problem_counts {
+        let labels = Vec::from_iter(labels.iter().map(|(name, value)| (*name, value.as_str())));
+        page.write_sample(problems, &labels, count);
+    }
 }
 
 fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
@@ -247,7 +276,7 @@ fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) 
         for (field, help) in [
             (
                 "master_sync_in_progress",
-                "Whether a full sync from the source is being loaded.",
+                "Whether a full sync from the source, or a checkpoint from the leader, is arriving.",
             ),
             (
                 "slave_repl_offset",
@@ -539,8 +568,21 @@ fn write_histograms(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     for (node, histogram) in &snapshot.round_trips {
         page.write_histogram(round_trips, &[("to", &node.to_string())], histogram);
     }
+    let requests = "quorate_request_duration_seconds";
+    page.write_family_header(
+        requests,
+        "histogram",
+        "Time from reading a request to sending its reply; sampled.",
+    );
+    for (kind, histogram) in snapshot.request_latencies.by_kind() {
+        page.write_histogram(requests, &[("kind", kind)], histogram);
+    }
     let commands = "quorate_command_duration_seconds";
-    page.write_family_header(commands, "histogram", "Command latency.");
+    page.write_family_header(
+        commands,
+        "histogram",
+        "Execution time per command, without the log and the quorum.",
+    );
     for (command, stats) in &snapshot.commands {
         if let Some(histogram) = &stats.latency {
             page.write_histogram(commands, &[("cmd", command)], histogram);

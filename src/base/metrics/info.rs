@@ -7,7 +7,7 @@ use crate::base::escape;
 use super::exposition::render_prometheus;
 use super::sections::{
     write_clients, write_cluster, write_commandstats, write_cpu, write_errorstats, write_eventual,
-    write_keyspace, write_latencystats, write_memory, write_persistence, write_raft,
+    write_keyspace, write_latencystats, write_memory, write_node, write_persistence, write_raft,
     write_replication, write_server, write_stats,
 };
 use super::snapshot::MetricsSnapshot;
@@ -28,6 +28,7 @@ const SECTIONS: &[Section] = &[
     ("stats", "Stats", true, write_stats),
     ("replication", "Replication", true, write_replication),
     ("raft", "Raft", true, write_raft),
+    ("node", "Node", false, write_node),
     ("eventual", "Eventual", false, write_eventual),
     ("cpu", "CPU", true, write_cpu),
     ("modules", "Modules", true, |_, _| {}),

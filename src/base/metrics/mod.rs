@@ -22,6 +22,7 @@ mod hot_keys;
 mod info;
 mod iteration;
 mod rate;
+mod request_latency;
 mod sections;
 mod snapshot;
 mod stages;
@@ -40,8 +41,9 @@ pub use hot_keys::{HeavyKeys, heaviest_keys};
 pub use info::{format_human_bytes, has_keyspace_section, needs_command_stats, render_info};
 pub use iteration::IterationBudget;
 pub use rate::{Rate, Rates};
+pub use request_latency::{RequestLatencies, RequestSample};
 pub use snapshot::{
-    ArchiveInfo, BackupInfo, ClientsInfo, CpuInfo, Fields, KeyspaceInfo, MemoryInfo,
+    ArchiveInfo, BackupInfo, ClientsInfo, CpuInfo, Fields, HealthInfo, KeyspaceInfo, MemoryInfo,
     MetricsSnapshot, PersistenceInfo, ServerInfo, StatsInfo, redis_mode,
 };
 pub use stages::{Stage, StageLatencies};

@@ -9,6 +9,7 @@
 
 use crate::base::build_info::{COMMIT, VERSION};
 use crate::base::compat::REDIS_VERSION;
+use crate::base::disk;
 
 use super::histogram::Histogram;
 use super::info::InfoWriter;
@@ -342,6 +343,33 @@ pub(super) fn write_raft(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (stage, histogram) in snapshot.stage_latencies.iter() {
         let name = format!("write_{}_usec", stage.name());
         lines.add(&name, format_percentiles(histogram));
+    }
+}
+
+pub(super) fn write_node(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    if let Ok(disk::Capacity {
+        available,
+        total: total @ 1..,
+    }) = disk::capacity(&snapshot.server.dir)
+    {
+        lines
+            .add("node_disk_available_bytes", available)
+            .add("node_disk_size_bytes", total);
+    }
+    lines.add_flag("node_disk_stalled", snapshot.persistence.is_disk_stalled);
+    for (name, value) in &snapshot.node {
+        lines.add(name, value);
+    }
+    for (kind, histogram) in snapshot.request_latencies.by_kind() {
+        let buckets = histogram.cumulative_counts().into_iter();
+        let buckets =
+            Vec::from_iter(buckets.map(|(bound_ns, count)| format!("{}={count}", bound_ns / 1000)));
+        lines
+            .add(
+                &format!("request_latency_usec_{kind}"),
+                format_percentiles(histogram),
+            )
+            .add(&format!("request_histogram_usec_{kind}"), buckets.join(","));
     }
 }
 

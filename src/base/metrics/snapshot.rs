@@ -1,11 +1,13 @@
 //! The plain data that `INFO` renders. The node fills it in.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::commands::CommandStats;
 use super::counters::{Counters, ErrorCounts};
 use super::events::LatencyEvents;
 use super::histogram::Histogram;
+use super::request_latency::RequestLatencies;
 use super::stages::StageLatencies;
 
 /// The field names and values of an `INFO` section.
@@ -25,6 +27,10 @@ pub struct MetricsSnapshot {
     pub cluster: Fields,
     /// The section on eventually consistent databases.
     pub eventual: Fields,
+    /// Most fields of the `node` section.
+    pub node: Fields,
+    /// Only for Prometheus, since it takes a round trip to every node.
+    pub health: Option<HealthInfo>,
     pub cpu: CpuInfo,
     /// The sum of all cores' counters.
     pub counters: Counters,
@@ -32,6 +38,7 @@ pub struct MetricsSnapshot {
     /// Statistics by command name. A subcommand is named like `config|get`.
     pub commands: Vec<(&'static str, CommandStats)>,
     pub stage_latencies: StageLatencies,
+    pub request_latencies: RequestLatencies,
     /// Heartbeat round-trip times by node id.
     pub round_trips: Vec<(u64, Histogram)>,
     /// Whether writes can be acknowledged.
@@ -43,9 +50,17 @@ pub struct MetricsSnapshot {
     pub keyspace_error: Option<String>,
 }
 
+/// The health of the whole cluster.
+#[derive(Debug, Clone, Default)]
+pub struct HealthInfo {
+    pub verdict: &'static str,
+    /// The number of problems for each set of labels.
+    pub problem_counts: BTreeMap<Vec<(&'static str, String)>, u64>,
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct ServerInfo {
-    /// 40 random hexadecimal digits, generated at startup.
+    /// 40 hexadecimal digits, from the start time and the process id.
     pub run_id: String,
     pub process_id: u32,
     /// The node notifies systemd.

@@ -17,7 +17,9 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use rustls::{ClientConnection, StreamOwned};
+use rustls::{
+    AlertDescription, CertificateError, ClientConnection, Error as TlsError, StreamOwned,
+};
 
 use crate::base::limits::BULK_BYTES_MAX;
 use crate::net::resp::{encode_command, parse, reply_len};
@@ -35,6 +37,11 @@ const READ_BUFFER_BYTES_MIN: usize = 64 * 1024;
 const LINE_BYTES_MAX: usize = 64 * 1024;
 const REPLY_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
 
+/// The start of the record with which a TLS server rejects plain text.
+const TLS_ALERT_PREFIX: &[u8] = b"\x15\x03";
+
+const TLS_ADVICE: &str = "use --tls, or tls-replication for REPLICAOF";
+
 enum Stream {
     Plain(TcpStream),
     Unix(UnixStream),
@@ -47,6 +54,8 @@ pub struct RespClient {
     /// The receive buffer. Bytes before `consumed` have been processed.
     input: Vec<u8>,
     consumed: usize,
+    /// Whether any byte has arrived.
+    has_received: bool,
 }
 
 impl RespClient {
@@ -55,6 +64,7 @@ impl RespClient {
             stream,
             input: Vec::new(),
             consumed: 0,
+            has_received: false,
         }
     }
 
@@ -81,7 +91,10 @@ impl RespClient {
         match &mut self.stream {
             Stream::Plain(stream) => stream.write_all(bytes),
             Stream::Unix(stream) => stream.write_all(bytes),
-            Stream::Tls(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
+            Stream::Tls(stream) => {
+                let sent = stream.write_all(bytes).and_then(|()| stream.flush());
+                sent.map_err(|error| self.with_likely_cause(error))
+            }
         }
     }
 
@@ -191,12 +204,68 @@ impl RespClient {
             .resize(before + READ_BUFFER_BYTES_MIN.max(before), 0);
         let read = self.stream.read(&mut self.input[before..]);
         self.input.truncate(before + *read.as_ref().unwrap_or(&0));
-        match read? {
-            0 => Err(io::Error::new(
+        let closed = || {
+            io::Error::new(
                 io::ErrorKind::UnexpectedEof,
                 "the server closed the connection",
-            )),
-            _ => Ok(()),
+            )
+        };
+        let is_first_read = !self.has_received;
+        self.has_received |= self.input.len() > before;
+        let error = match read {
+            Ok(1..) if is_first_read && self.input.starts_with(TLS_ALERT_PREFIX) => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("this port expects TLS: {TLS_ADVICE}"),
+                ));
+            }
+            Ok(1..) => return Ok(()),
+            Ok(0) => closed(),
+            Err(error) => error,
+        };
+        Err(self.with_likely_cause(error))
+    }
+
+    fn with_likely_cause(&self, error: io::Error) -> io::Error {
+        match self
+            .stream
+            .likely_cause(&error)
+            .filter(|_| !self.has_received)
+        {
+            Some(cause) => io::Error::new(error.kind(), format!("{error}; {cause}")),
+            None => error,
+        }
+    }
+}
+
+impl Stream {
+    /// A likely cause of an error that precedes the server's first byte.
+    fn likely_cause(&self, error: &io::Error) -> Option<String> {
+        let is_closed = matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof
+                | io::ErrorKind::ConnectionReset
+                | io::ErrorKind::BrokenPipe
+        );
+        match self {
+            Stream::Plain(_) if is_closed => {
+                Some(format!("if this port expects TLS, {TLS_ADVICE}"))
+            }
+            Stream::Tls(stream) => match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                Some(TlsError::AlertReceived(AlertDescription::CertificateRequired)) => {
+                    Some("the server requires a client certificate".into())
+                }
+                Some(TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => Some(
+                    "name the server's CA with --cacert, or tls-ca-cert-file for REPLICAOF".into(),
+                ),
+                Some(TlsError::InvalidMessage(_)) | None if stream.conn.is_handshaking() => {
+                    Some("this port may not use TLS".into())
+                }
+                // In TLS 1.3, the server rejects a client after the client has finished its handshake.
+                None if is_closed => Some("the server may require a client certificate".into()),
+                _ => None,
+            },
+            _ => None,
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::net::resp::Error;
 use crate::raft::{Group, Member, MemberState, MembershipChangeError, epoch_of, group_of};
 
 use super::membership::{Cluster, ClusterChangeFailure};
+use super::probe::hello;
 use super::view::{ClusterChange, MemberSelector};
 
 /// Executes a membership change, leadership transfer or group split, and returns once it is committed.
@@ -43,7 +44,15 @@ pub async fn execute_change(
         ClusterChange::Demote(name) => group.demote(id_of(name)?).await,
         ClusterChange::Transfer(name) => {
             let to = name.as_ref().map(id_of).transpose()?;
-            group.transfer_leadership(to).await.map(drop)
+            match to == Some(cluster.local.id) {
+                // Nothing is left to do, provided that a quorum still follows this node.
+                true => group
+                    .read_index_for_member(None)
+                    .await
+                    .map(drop)
+                    .map_err(Into::into),
+                false => group.transfer_leadership(to).await.map(drop),
+            }
         }
         ClusterChange::Split(request) => {
             let partitioner = cluster
@@ -90,9 +99,15 @@ pub(super) async fn identify_new_member(
     cluster: &Cluster,
     address: &NodeAddress,
 ) -> Result<Member, Error> {
-    let identity = cluster.identify(address).await;
-    let identity = identity
-        .ok_or_else(|| Error::new(format!("ERR no node is reachable at {}", address.peer())))?;
+    let identity = hello(&cluster.rpc.transport, address).await;
+    let identity = identity.map_err(|error| {
+        let (peer, error) = (address.peer(), error.to_string());
+        let reason = error
+            .rsplit(&format!("{peer}: "))
+            .next()
+            .unwrap_or_default();
+        Error::new(format!("ERR no node is reachable at {peer}: {reason}"))
+    })?;
     let (id, is_member) = (identity.node_id, identity.is_member);
     let members = cluster.rpc.group.state().members;
     let is_known = members.iter().any(|known| known.member.id == id);

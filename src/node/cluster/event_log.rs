@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::raft::{GroupState, MemberState, Role, display_term};
+use crate::raft::{GroupState, MemberState, Role, display_term, group_of};
 
 use super::conditions::{ConditionLogLimiter, Transition, format_repeats};
 
@@ -31,6 +31,10 @@ pub struct RaftSample<'l> {
     pub state: &'l GroupState,
     /// Tells whether this node has an outgoing or incoming connection with the member that has the given id.
     pub is_connected: &'l dyn Fn(u64) -> bool,
+    /// Why the handshake with the member that has the given id fails, if it does.
+    pub handshake_error: &'l dyn Fn(u64) -> Option<String>,
+    /// The group of the node that has the given id, if that is another one.
+    pub other_group_of: &'l dyn Fn(u64) -> Option<u16>,
     /// The sample time, on the monotonic clock.
     pub now_ms: u64,
 }
@@ -40,6 +44,7 @@ enum Condition {
     NoMajority,
     Unreachable(u64),
     Lagging(u64),
+    HandshakeFails(u64),
 }
 
 /// The last known leader.
@@ -58,6 +63,9 @@ pub struct EventLog {
     lease_ms: u64,
     /// Each member's address and whether it is a voter; `None` before the first sample.
     members: Option<BTreeMap<u64, (String, bool)>>,
+
+    /// This node's group at the last change of the membership.
+    group: u16,
     /// When each member was first seen.
     joined_ms: BTreeMap<u64, u64>,
     leader: Option<KnownLeader>,
@@ -77,6 +85,8 @@ impl EventLog {
         EventLog {
             lease_ms: lease.as_millis() as u64,
             members: None,
+
+            group: 0,
             joined_ms: BTreeMap::new(),
             leader: None,
             has_warned_leaderless: false,
@@ -103,6 +113,7 @@ impl EventLog {
             }
             [] | [_] => {}
             _ => {
+                self.check_handshakes(sample);
                 self.check_leader(sample);
                 self.check_followers(sample);
             }
@@ -134,6 +145,8 @@ impl EventLog {
         if self.members.as_ref() == Some(&now) {
             return;
         }
+        let has_changed_group =
+            std::mem::replace(&mut self.group, group_of(state.term)) != self.group;
         self.joined_ms.retain(|id, _| now.contains_key(id));
         for id in now.keys() {
             self.joined_ms.entry(*id).or_insert(sample.now_ms);
@@ -164,8 +177,33 @@ impl EventLog {
             }
         }
         let removed = before.iter().filter(|(id, _)| !now.contains_key(id));
-        for (_, (address, _)) in removed {
-            self.info(format!("{address} was removed: {voters}"));
+        for (id, (address, _)) in removed {
+            match (sample.other_group_of)(*id) {
+                // The members of the old group were not removed; this node has left them.
+                _ if has_changed_group => {}
+                Some(group) => {
+                    self.info(format!("{address} has left in the split for group {group}"))
+                }
+                None => self.info(format!("{address} was removed: {voters}")),
+            }
+        }
+    }
+
+    /// Runs on every node, since a wrong certificate or secret can prevent an election.
+    fn check_handshakes(&mut self, sample: &RaftSample<'_>) {
+        for MemberState { member, .. } in &sample.state.members {
+            let error = (sample.handshake_error)(member.id);
+            let transition = self.conditions.update(
+                Condition::HandshakeFails(member.id),
+                error.is_some(),
+                sample.now_ms,
+            );
+            if let (Some(Transition::Started { .. }), Some(error)) = (transition, error) {
+                self.warn(format!(
+                    "the handshake with {} fails: {error}",
+                    member.address
+                ));
+            }
         }
     }
 
@@ -260,7 +298,8 @@ impl EventLog {
         if state.role != Role::Leader {
             self.leading_since_ms = None;
             self.last_index_history.clear();
-            self.conditions.retain(|_| false);
+            self.conditions
+                .retain(|condition| matches!(condition, Condition::HandshakeFails(_)));
             return;
         }
         let since_ms = *self.leading_since_ms.get_or_insert(now_ms);
@@ -273,7 +312,9 @@ impl EventLog {
         let is_new = |id: u64| joined_ms.get(&id).is_some_and(|at_ms| is_recent(*at_ms));
         let others = state.members.iter();
         let others = others.filter(|member_state| {
-            member_state.member.id != state.node_id && !is_new(member_state.member.id)
+            member_state.member.id != state.node_id
+                && !is_new(member_state.member.id)
+                && member_state.destination_group.is_none()
         });
         let others: Vec<&MemberState> = others.collect();
         let is_member = |id: &u64| {
@@ -284,7 +325,9 @@ impl EventLog {
         };
         self.conditions.retain(|condition| match condition {
             Condition::NoMajority => true,
-            Condition::Unreachable(id) | Condition::Lagging(id) => is_member(id),
+            Condition::Unreachable(id) | Condition::Lagging(id) | Condition::HandshakeFails(id) => {
+                is_member(id)
+            }
         });
         self.record_last_index(state.last_index.unwrap_or(0), now_ms);
         for other in others {
@@ -408,10 +451,11 @@ fn display_name(state: &GroupState, id: u64) -> String {
     }
 }
 
-fn unreachable_reason(sample: &RaftSample<'_>, id: u64) -> &'static str {
-    match (sample.is_connected)(id) {
-        true => "is not responding",
-        false => "closed its connections, or the network dropped them",
+fn unreachable_reason(sample: &RaftSample<'_>, id: u64) -> String {
+    match (sample.handshake_error)(id) {
+        Some(error) => format!("fails the handshake: {error}"),
+        None if (sample.is_connected)(id) => "is not responding".into(),
+        None => "closed its connections, or the network dropped them".into(),
     }
 }
 

@@ -54,6 +54,8 @@ impl Harness {
             lines.extend(self.0.update(&RaftSample {
                 state,
                 is_connected: &|id| !disconnected.contains(&id),
+                handshake_error: &|_| None,
+                other_group_of: &|_| None,
                 now_ms: self.1,
             }));
         }

@@ -11,6 +11,7 @@
 //! decision: a restart updates at most its address and zone.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -21,9 +22,9 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::error::{Fatal, Unavailable};
-use crate::catalog::version;
 use crate::net::discovery::PeerDiscovery;
 use crate::net::resp::Error;
+use crate::net::tls::{is_certificate_valid_for, load_certificates};
 use crate::raft::{
     CallError, Member, MemberState, MembershipChangeError, PeerCall, PeerHandler, Role,
     witness_ratio_error,
@@ -224,6 +225,24 @@ pub fn advertised_address(config: &Config) -> Result<Option<NodeAddress>, Fatal>
     Ok(Some(address))
 }
 
+/// # Errors
+/// With `tls-cluster`, peers would reject this node's certificate for its name.
+pub fn check_certificate_name(config: &Config) -> Result<(), String> {
+    let (Some([certificate, ..]), Ok(Some(NodeAddress { host, .. }))) =
+        (config.cluster_certificates(), advertised_address(config))
+    else {
+        return Ok(());
+    };
+    if load_certificates(&certificate).is_err() || is_certificate_valid_for(&certificate, &host) {
+        return Ok(());
+    }
+    Err(format!(
+        "{} is not valid for {host}, so other nodes cannot connect to this one: issue a certificate with that \
+         name, or set announce-address",
+        certificate.display()
+    ))
+}
+
 /// The first bind address, or the host name if that address is a wildcard.
 fn reachable_host(config: &Config) -> String {
     let bind = config.bind();
@@ -256,6 +275,8 @@ pub struct Cluster {
     pub bootstrap_promise: BootstrapPromise,
     /// The last failure of a join or bootstrap attempt, kept until it is logged.
     pub last_join_error: RefCell<Option<String>>,
+    /// The reason that each peer last gave for refusing to admit this node. Only a new one is logged.
+    pub join_refusals: RefCell<BTreeMap<NodeAddress, String>>,
     pub join_options: JoinOptions,
     pub group_map: Rc<RefCell<GroupMap>>,
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
@@ -267,6 +288,8 @@ pub struct Cluster {
     /// Keeps this node from bootstrapping a second cluster if its address already belongs to one.
     pub bootstrap_guard: BootstrapGuard,
     pub referrals: Referrals,
+    /// The leader has said that this node is no longer a member.
+    pub is_removed: Cell<bool>,
 }
 
 /// The options of a join request.
@@ -352,6 +375,16 @@ impl Cluster {
     /// Bootstraps or joins the cluster, retrying without a time limit.
     async fn ensure_membership(self: Rc<Self>, mode: BootstrapMode) {
         let mut attempts = 0;
+        if matches!(mode, BootstrapMode::Join(_))
+            && self.is_sole_member()
+            && self.rpc.group.id() == 0
+        {
+            tracing::warn!(
+                "ignoring join: this node's data is a cluster of its own, as after a restore. Only nodes without \
+                 data can join a cluster: start the others with --join {}",
+                self.address
+            );
+        }
         self.persist_joining_flag(!self.join_options.keeps_role)
             .await;
         self.retry_until_joined(&mode, &mut attempts).await;
@@ -407,6 +440,10 @@ impl Cluster {
             }
             rt::sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    fn is_sole_member(&self) -> bool {
+        matches!(&self.rpc.group.state().members[..], [only] if only.member.id == self.local.id)
     }
 
     /// Whether this node is a member with its current address, and a voter if it should be one.
@@ -490,6 +527,10 @@ impl Cluster {
                 .await;
             return rpc::parse_ok(&response).is_some();
         }
+        // A sole member, such as a restored one, is about to elect itself.
+        if self.is_sole_member() {
+            return false;
+        }
         let leader = self.rpc.group.leader();
         let leader = leader.and_then(|leader| leader.address.parse().ok());
         for to in leader
@@ -511,7 +552,16 @@ impl Cluster {
                 return true;
             }
             if let Some(reason) = rpc::parse_error(&response) {
-                tracing::info!("{to} has not accepted the join request yet: {reason}");
+                let line = format!("{to} has not accepted the join request yet: {reason}");
+                if self
+                    .join_refusals
+                    .borrow_mut()
+                    .insert(to.clone(), reason.clone())
+                    != Some(reason)
+                {
+                    tracing::info!("{line}");
+                }
+                self.last_join_error.replace(Some(line));
             }
         }
         false
@@ -527,6 +577,10 @@ impl Cluster {
         }
         if let Some(address) = self.other_group_address(&node) {
             return rpc::not_leader(Some(&address.to_string()));
+        }
+        // Only the leader knows whether the node is a member.
+        if !self.rpc.group.is_leader() {
+            return self.error_response(&Unavailable::NoLeader.into());
         }
         // A node that retries an unfinished join has already applied entries. They must be a prefix of this group's
         // log.
@@ -751,7 +805,7 @@ impl Cluster {
             let others = map.members().filter(|(group, _)| *group != own_group);
             addresses.extend(others.map(|(_, member)| member.address.clone()));
         }
-        let mut lowest = version::supported();
+        let mut lowest = self.rpc.version_max.get();
         for address in addresses {
             lowest = lowest.min(self.identify(&address).await?.supported_version);
         }

@@ -23,7 +23,6 @@ use std::rc::Rc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::base::address::NodeAddress;
-use crate::catalog::version;
 use crate::raft::{Member, PeerCall};
 use crate::storage::log::Position;
 
@@ -37,7 +36,7 @@ pub struct HelloResponse {
     pub is_member: bool,
     /// 0 if the node does not know its cluster id.
     pub cluster_id: u64,
-    /// The newest cluster version that the node supports.
+    /// The newest cluster version that the node supports, and that its `cluster-version-max` allows.
     pub supported_version: u16,
     pub is_witness: bool,
     pub zone: String,
@@ -153,7 +152,12 @@ impl Cluster {
         response.put_u64_le(self.local.id);
         response.put_u8((!state.members.is_empty()).into());
         response.put_u64_le(self.cluster_id.announced_id());
-        response.put_u16_le(version::supported());
+        response.put_u16_le(
+            self.rpc
+                .version_max
+                .get()
+                .max(self.rpc.transport.cluster_version()),
+        );
         response.put_u8(self.local.is_witness.into());
         response.put_slice(self.local.zone.as_bytes());
         response.freeze()

@@ -17,6 +17,7 @@ pub mod conditions;
 pub mod digests;
 pub mod event_log;
 pub mod group_map;
+pub mod info_requests;
 pub mod membership;
 mod membership_rpc;
 pub mod move_report;

@@ -7,14 +7,16 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::join_all;
 
 use crate::base::limits::REACHABILITY_QUERY_TIMEOUT_MS;
 use crate::raft::{MemberState, PeerCall};
 use crate::rt::net;
 
+use super::probe::hello;
 use super::rpc;
 use super::rpc::{Rpc, parse_ok};
-use super::view::ClusterView;
+use super::view::{ClusterView, MemberView};
 
 impl Rpc {
     /// Whether a member is connected and responsive. The exit of its process is detected at once; a machine or network
@@ -23,27 +25,37 @@ impl Rpc {
         member.is_reachable && self.transport.is_connected(member.member.id)
     }
 
-    /// On a follower, asks the leader which members are reachable, and updates `view` with the answer. Leaves `view`
-    /// unchanged on a timeout.
+    /// On a follower, updates `view` with the members that the leader reaches. Without a leader, it probes them itself.
     pub async fn fetch_member_reachability(&self, view: &mut ClusterView) {
-        let (local_id, is_leader) = (view.node_id, view.is_leader());
-        let Some(leader) = view.leader().filter(|_| !is_leader) else {
+        if view.is_leader() {
             return;
-        };
-        let (leader, address) = (leader.id, leader.address.clone());
-        let request = Bytes::from_static(&[PeerCall::ReachableMembers as u8]);
-        let call = self.transport.call(&address, request);
+        }
+        let (local_id, leader_id) = (view.node_id, view.leader_id);
+        let is_other = |member: &MemberView| member.id != local_id && Some(member.id) != leader_id;
         let timeout = Duration::from_millis(REACHABILITY_QUERY_TIMEOUT_MS);
-        let Some(Ok(response)) = net::with_timeout(timeout, call).await else {
+        let Some(leader) = view.leader() else {
+            let probe = async |member: &mut MemberView| {
+                let response =
+                    net::with_timeout(timeout, hello(&self.transport, &member.address)).await;
+                member.reachable = matches!(response, Some(Ok(node)) if node.node_id == member.id);
+            };
+            join_all(
+                view.members
+                    .iter_mut()
+                    .filter(|member| member.reachable && is_other(member))
+                    .map(probe),
+            )
+            .await;
             return;
         };
-        let Some(reachable) = parse_ok(&response) else {
-            return;
-        };
-        let (reachable, _) = reachable.as_chunks::<8>();
-        let others = view.members.iter_mut();
-        for other in others.filter(|member| member.id != local_id && member.id != leader) {
-            other.reachable = reachable.contains(&other.id.to_le_bytes());
+        let request = Bytes::from_static(&[PeerCall::ReachableMembers as u8]);
+        let call = self.transport.call(&leader.address, request);
+        if let Some(Ok(response)) = net::with_timeout(timeout, call).await
+            && let Some(ids) = parse_ok(&response)
+        {
+            for other in view.members.iter_mut().filter(|member| is_other(member)) {
+                other.reachable = ids.as_chunks().0.contains(&other.id.to_le_bytes());
+            }
         }
     }
 

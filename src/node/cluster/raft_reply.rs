@@ -4,7 +4,7 @@
 use crate::base::metrics::Fields;
 use crate::net::resp::Reply;
 use crate::node::raft_status::NodeStatus;
-use crate::raft::Role;
+use crate::raft::{CheckpointProgress, Role};
 
 use super::reply::{bulk_string, format_node_id, map_reply, replication_offset};
 use super::view::{ClusterView, MemberView};
@@ -221,4 +221,34 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
         (view.indexes.last + 1).saturating_sub(first).to_string(),
     );
     fields
+}
+
+/// Shows an incoming checkpoint in the fields of `INFO replication`, as Redis shows a full sync.
+pub fn insert_sync_fields(fields: &mut Fields, progress: Option<CheckpointProgress>) {
+    let position = fields
+        .iter()
+        .position(|(name, _)| name == "master_sync_in_progress");
+    let Some((index, progress)) = position.zip(progress) else {
+        return;
+    };
+    let number = |value: Option<u64>| value.map_or("-1".to_string(), |value| value.to_string());
+    let added = [
+        ("master_sync_in_progress", "1".into()),
+        ("master_sync_total_bytes", number(progress.total_bytes)),
+        ("master_sync_read_bytes", progress.bytes.to_string()),
+        (
+            "master_sync_left_bytes",
+            number(progress.total_bytes.map(|total| total - progress.bytes)),
+        ),
+        (
+            "master_sync_perc",
+            format!("{}.00", progress.percent().unwrap_or(0)),
+        ),
+        ("quorate_sync_phase", progress.phase().into()),
+        ("quorate_sync_remaining_ms", number(progress.remaining_ms)),
+    ];
+    fields.splice(
+        index..=index,
+        added.map(|(name, value)| (name.into(), value)),
+    );
 }

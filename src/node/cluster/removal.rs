@@ -18,21 +18,30 @@ use super::membership::Cluster;
 use super::rpc;
 
 /// How often a node checks that it has a leader.
-const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A voter queries its peers only at every this many checks. A learner does not wait, since a removal begins with a
+/// demotion.
+const CHECKS_PER_QUERY: u64 = 4;
 
 /// Logs once why this node has no leader, if its peers know. The weak reference lets a stopped node be dropped.
 pub async fn diagnose_leaderless(cluster: Weak<Cluster>) {
     let mut logged = None;
-    loop {
+    for check in 1u64.. {
         rt::sleep(CHECK_INTERVAL).await;
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
         let state = cluster.rpc.group.state();
+        let is_due = check.is_multiple_of(CHECKS_PER_QUERY)
+            || state.role == Role::Learner && logged.is_none();
         match state.role {
             Role::Down => return,
-            _ if state.has_quorum => logged = None,
-            _ => {
+            _ if state.has_quorum => {
+                logged = None;
+                cluster.is_removed.set(false);
+            }
+            _ if is_due => {
                 let reason = match cluster.removal_reason().await {
                     None => cluster.witness_ahead_reason().await,
                     reason => reason,
@@ -44,6 +53,7 @@ pub async fn diagnose_leaderless(cluster: Weak<Cluster>) {
                 }
                 logged = reason.or(logged);
             }
+            _ => {}
         }
     }
 }
@@ -70,13 +80,16 @@ impl Cluster {
                 continue;
             };
             match (rpc::parse_ok(&response), rpc::parse_error(&response)) {
-                (Some([0]), _) => {
+                // A split removes the nodes of the new group from the old one.
+                (Some([0]), _) if !self.rpc.group.is_leaving_group() => {
+                    self.is_removed.set(true);
                     let local = &self.local.address;
                     return Some(format!(
                         "this node was removed from the cluster, according to {peer}: add it again with RAFT \
                          ADDPEER {local}"
                     ));
                 }
+                (Some([1]), _) => self.is_removed.set(false),
                 (_, Some(reason)) => {
                     return Some(format!(
                         "{peer} {reason}: to join it, start this node with an empty directory and --join {peer}"

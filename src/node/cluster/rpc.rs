@@ -74,6 +74,7 @@ use super::access_reports::AccessReports;
 use super::acks::AckWaiters;
 use super::checkpoint_turn::CheckpointTurn;
 use super::digests::{self, DigestChecker, PeerDigests};
+use super::info_requests::InfoRequests;
 use super::settle::SentCall;
 
 const NOT_LEADER: u8 = STATUS_REFUSED;
@@ -112,6 +113,9 @@ pub struct Rpc {
     /// While this node proposes a split of its group: the ids of the learners that will form the new group.
     pub leaving_learners: RefCell<Vec<u64>>,
     pub accepted_calls: AcceptedCalls,
+    pub info_requests: InfoRequests,
+    /// The `cluster-version-max` setting, limited to what this build supports.
+    pub version_max: Cell<u16>,
     /// The long scripts of this node.
     pub scripts: RefCell<ScriptWatch>,
 }

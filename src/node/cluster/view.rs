@@ -58,7 +58,7 @@ pub struct MemberView {
     /// A witness votes but stores no keys, so no client is sent to it.
     pub is_witness: bool,
     /// Whether the member is connected and responded within an election timeout. A follower knows this only of the
-    /// leader, and assumes that the others are reachable unless it has asked the leader about them.
+    /// leader, and assumes that the others are reachable unless it fails to connect to them.
     pub reachable: bool,
     /// Time since the last contact; `None` if there was none, or this node does not track the member.
     pub last_contact_ms: Option<u64>,

@@ -13,7 +13,7 @@ use crossbeam::channel::Sender;
 
 use crate::base::clock;
 use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
-use crate::base::error::no_quorum_message;
+use crate::base::error::{REMOVED_MESSAGE, no_quorum_message};
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rates, Stage};
@@ -333,10 +333,20 @@ impl Engine {
     /// `text` must not be a command's reply, since a script can return any error.
     #[cold]
     pub(in crate::node) fn refusal_error(&self, text: &str) -> Error {
-        match no_quorum_message(text).filter(|_| self.config.reports_no_quorum_as_loading()) {
-            Some(message) => Error::new(format!("LOADING {message}")),
-            None => Error::new(text),
-        }
+        let Some(message) = no_quorum_message(text) else {
+            return Error::new(text);
+        };
+        let code = if self.config.reports_no_quorum_as_loading() {
+            "LOADING"
+        } else {
+            "CLUSTERDOWN"
+        };
+        let message = if self.status.degraded.is_removed {
+            REMOVED_MESSAGE
+        } else {
+            message
+        };
+        Error::new(format!("{code} {message}"))
     }
 
     /// `None` except on the Raft core of a node with a peer port.

@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::base::config::Name;
 use crate::base::metrics::{
@@ -22,8 +23,10 @@ use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{ClusterChange, ClusterView};
+use crate::node::health::Survey;
 use crate::node::raft_core::SaveKind;
 use crate::psync::{ReplicaView, SyncOutput, SyncRequest};
+use crate::raft::CheckpointProgress;
 use crate::rt::mesh::Outbox;
 
 use super::admission::Pause;
@@ -100,6 +103,8 @@ pub enum CoreRequest {
     Cluster,
     /// Raft core: the cluster view, after asking the leader which members are reachable.
     Members,
+    /// Raft core: ask all nodes of all groups for their state.
+    Survey,
     /// Raft core: respond once a leader has confirmed its role, or the wait for one has timed out.
     AwaitLeader,
     /// Raft core: change the membership, transfer leadership or split the Raft group.
@@ -134,6 +139,7 @@ pub enum CoreResponse {
     /// The requested connection, if the responding core has it.
     Client(Option<Redirect>),
     Cluster(Box<ClusterView>, Box<Topology>),
+    Survey(Arc<Survey>),
     /// The number of other nodes that have acknowledged the connection's writes.
     Acks(usize),
     Keys(Vec<Vec<u8>>),
@@ -205,6 +211,9 @@ pub struct CoreReport {
     /// From the Raft core: the cluster view, and the data for `INFO persistence`.
     pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
     pub topology: Topology,
+    /// From the Raft core: fields of `INFO node`.
+    pub node_fields: Vec<(String, String)>,
+    pub incoming_checkpoint: Option<CheckpointProgress>,
 }
 
 /// This core's pending scatter-gather work.

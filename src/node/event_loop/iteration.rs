@@ -111,6 +111,7 @@ impl EventLoop {
             core.tick_clients();
             core.with_clients(Engine::collect_counters);
             core.engine().tick();
+            core.with_clients(|engine, clients| engine.answer_info_requests(clients));
             core.release_idle_memory();
         }
         // A proposal or a completed log write makes the Raft tasks runnable.

@@ -78,6 +78,7 @@ impl Engine {
         self.deferred.expiry.schedule_scan();
         self.report_reads_to_leader();
         self.tick_pops();
+        self.metrics.request_latencies.tick();
         self.trim_side_structures();
         self.time_memory_excess();
         self.defragment(DEFRAG_SLICE_PER_TICK);
@@ -136,6 +137,7 @@ impl Engine {
 
     /// Called after the replies were submitted to their sockets.
     pub fn on_replies_flushed(&mut self) {
+        self.metrics.request_latencies.on_replies_flushed();
         if let Some(applied) = self.metrics.iteration_budget.take_first_applied_at() {
             self.metrics
                 .stage_latencies

@@ -39,6 +39,7 @@ pub struct CatalogProposer {
     initial_groups: u16,
     /// The cluster version, as far as this core knows.
     version: Cell<u16>,
+    version_max: Cell<u16>,
     /// The version that [`save_version`] has yet to persist.
     unsaved_version: Rc<Cell<Option<u16>>>,
     /// When the members were last polled for their supported versions.
@@ -64,6 +65,7 @@ impl CatalogProposer {
             users: RefCell::new(Some(users)),
             initial_groups: config.initial_groups(),
             version: Cell::new(version::FIRST),
+            version_max: Cell::new(version::FIRST),
             unsaved_version: Rc::default(),
             versions_polled_ms: Cell::new(0),
             common_version: Rc::default(),
@@ -74,6 +76,16 @@ impl CatalogProposer {
     /// The cluster version: the feature level that all nodes support.
     pub fn version(&self) -> u16 {
         self.version.get()
+    }
+
+    pub fn configure(&self, config: &Config) {
+        self.version_max
+            .set(config.cluster_version_max().min(version::supported()));
+    }
+
+    /// The newest cluster version that this node supports, and that `cluster-version-max` allows.
+    pub fn version_max(&self) -> u16 {
+        self.version_max.get()
     }
 
     /// The configured settings that differ from the catalog's.
@@ -269,7 +281,7 @@ impl RaftCore {
         let proposer = &self.catalog_proposer;
         let is_too_new =
             |(name, _): &(String, String)| version_of_setting(name) > catalog.version();
-        let is_ready = catalog.version() >= version::supported()
+        let is_ready = catalog.version() >= proposer.version_max()
             && proposer.differing_settings(catalog).iter().all(is_too_new)
             && proposer.change_for_configured_users(catalog).is_none()
             && self.has_reported_script_memory(catalog);
@@ -327,7 +339,7 @@ impl RaftCore {
                         common_version.set(Some(supported.unwrap_or(version::FIRST)));
                     });
                 }
-                _ => common_version = Some(version::supported()),
+                _ => common_version = Some(proposer.version_max()),
             }
         }
         // Clients are admitted once the catalog is initialized, so a new cluster must already start at the newest

@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct NodeHealth {
     /// The node is catching up with the leader.
     is_lagging: Rc<Cell<bool>>,
+    /// The node has yet to catch up for the first time since startup.
+    is_starting: Rc<Cell<bool>>,
     /// The disk was full or stalled at the last check.
     is_disk_degraded: Cell<bool>,
     /// [`Cluster::are_votes_withheld`] at the last tick.
@@ -55,8 +57,11 @@ impl NodeHealth {
         };
         let (rpc, is_lagging) = (cluster.rpc.clone(), health.is_lagging.clone());
         let replay_end_index = Some(health.replay_end_index.clone());
+        let is_starting = health.is_starting.clone();
+        is_starting.set(true);
         rt::spawn(async move {
             if catch_up(rpc, is_lagging, replay_end_index).await {
+                is_starting.set(false);
                 tracing::info!("ready to accept connections");
             }
         });
@@ -82,6 +87,10 @@ impl NodeHealth {
     #[inline]
     pub(super) fn is_caught_up_at(&self, delivered_index: u64) -> bool {
         { self.first_read_index.get() }.is_some_and(|index| delivered_index >= index)
+    }
+
+    pub fn has_caught_up(&self) -> bool {
+        !self.is_starting.get() && !self.is_lagging.get()
     }
 
     /// Whether the node is catching up with entries that it missed.

@@ -68,6 +68,7 @@ use crate::node::cluster::digests::DigestChecker;
 use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::referral::Listeners;
 use crate::node::groups::Groups;
+use crate::node::health::SurveyCollector;
 use crate::node::order::sequencer::Sequencer;
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::raft::{Group, Member, group_of};
@@ -121,6 +122,7 @@ pub struct RaftCore {
     /// Overrides the cluster id as the replication id in `INFO`.
     pub replication_id: Cell<Option<u64>>,
     pub step_down: StepDown,
+    pub surveys: SurveyCollector,
     pub health: NodeHealth,
     disk_space: DiskSpace,
     /// The last leader that was known, with its address.
@@ -162,6 +164,7 @@ impl RaftCore {
     /// Applies the settings that can change at runtime.
     pub fn configure(&self, config: &Config) {
         self.apply_maxmemory(config);
+        self.catalog_proposer.configure(config);
         if let Some(archive) = &self.archive {
             archive.configure(config);
         }
@@ -177,6 +180,10 @@ impl RaftCore {
             transport.set_admission(peer_auth_settings(config));
             cluster.rpc.reads_by_lease.set(config.reads_by_lease());
             cluster.rpc.update_lease_waiver();
+            cluster
+                .rpc
+                .version_max
+                .set(self.catalog_proposer.version_max());
             *cluster.referrals.listeners.borrow_mut() = Listeners::from_config(config);
         }
     }
@@ -282,6 +289,10 @@ impl RaftCore {
             clock_skew_ms: self.sequencer.clock_skew_ms(),
             withholds_vote: self.group.withholds_vote(),
             are_votes_withheld: self.health.are_votes_withheld.get(),
+            is_removed: self
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.is_removed.get()),
         };
         status.update(raft_status, fresh_ms, degradation, |leader| {
             let address = self.group.address_of(leader)?;

@@ -51,6 +51,8 @@ pub struct GroupRecovery {
     is_restored: bool,
     /// The cluster version stored in the data directory.
     version: u16,
+    /// The newest cluster version that this node agrees to.
+    version_max: u16,
     learners: Vec<(Member, Option<SplitTarget>)>,
     shared_catalog: Option<Bytes>,
     /// See [`GroupRecovery::epoch_offset_for`].
@@ -88,6 +90,7 @@ impl GroupRecovery {
             epoch: epoch_of(term),
             is_restored,
             version,
+            version_max: version::supported(),
             learners: survivor.learners(),
             shared_catalog: None,
             epoch_offset: 0,
@@ -102,6 +105,7 @@ impl GroupRecovery {
         local: &NodeAddress,
         survivor: &SurvivorState,
     ) {
+        self.version_max = self.version_max.min(config.cluster_version_max());
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::RecoverWithoutQueryingOtherGroups) {
             return;
@@ -192,7 +196,7 @@ impl GroupRecovery {
     /// and support it.
     fn supports_version_3(&self) -> bool {
         let is_supported = self.survey.common_version() >= Some(version::THIRD)
-            && version::supported() >= version::THIRD;
+            && self.version_max >= version::THIRD;
         self.version >= version::THIRD
             || is_supported && self.is_partitioned() && self.unresponsive_groups().is_empty()
     }

@@ -1,14 +1,17 @@
 //! Periodic checks that log cluster events and warnings for operators.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::WITHHELD_VOTE_MESSAGE;
-use crate::base::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
+use crate::base::limits::{
+    CHECKPOINT_PROGRESS_LOG_MS, CLOCK_SKEW_WARN_MS, NODE_EVENTS_MAX, WITHHELD_VOTE_WARN_MS,
+};
 use crate::node::cluster::conditions::{ConditionLogLimiter, Transition};
-use crate::node::cluster::event_log::{EventLog, RaftSample};
-use crate::raft::Role;
+use crate::node::cluster::event_log::{EventLog, LogLine, RaftSample};
+use crate::raft::{CheckpointProgress, Role};
 
 use super::RaftCore;
 use super::stall_detector::StallDetector;
@@ -21,16 +24,29 @@ pub struct OperatorWarnings {
     /// or `u64::MAX` once it is logged.
     withheld_votes_warning_due_ms: Cell<Option<u64>>,
     clock_skew: RefCell<ConditionLogLimiter<()>>,
+    /// The other groups that have lost their leader.
+    leaderless_groups: RefCell<ConditionLogLimiter<u16>>,
+    /// The last events, each with its Unix time in ms.
+    recent_events: RefCell<VecDeque<(u64, LogLine)>>,
+    /// While a checkpoint is incoming: when its progress was last logged.
+    checkpoint_logged_ms: Cell<Option<u64>>,
 }
 
 impl OperatorWarnings {
     /// Must be called on the thread that runs Raft, whose stalls it detects.
     pub fn new(config: &Config) -> OperatorWarnings {
+        let started = LogLine {
+            is_warning: false,
+            text: "this node started".into(),
+        };
         OperatorWarnings {
             event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
             stall_detector: RefCell::new(StallDetector::new(config.cluster_election())),
             withheld_votes_warning_due_ms: Cell::new(None),
             clock_skew: RefCell::default(),
+            recent_events: RefCell::new([(clock::now_ms(), started)].into()),
+            checkpoint_logged_ms: Cell::new(None),
+            leaderless_groups: RefCell::default(),
         }
     }
 }
@@ -51,6 +67,13 @@ impl RaftCore {
         let sample = RaftSample {
             state: &state,
             is_connected: &|id| transport.is_connected(id),
+            handshake_error: &|id| transport.handshake_error(id),
+            other_group_of: &|id| {
+                let map = cluster.group_map.borrow();
+                map.members().find_map(|(group, member)| {
+                    (member.id == id && group != self.group.id()).then_some(group)
+                })
+            },
             now_ms,
         };
         let mut lines = self
@@ -66,15 +89,89 @@ impl RaftCore {
                     .poll(now_ms),
             );
         }
-        for line in lines {
-            match line.is_warning {
-                true => tracing::warn!("{}", line.text),
-                false => tracing::info!("{}", line.text),
-            }
+        lines.into_iter().for_each(|line| self.log_event(line));
+        if let Some(bytes) = self.state_machine.store.export_size_estimate() {
+            transport.announce_checkpoint_size(bytes);
         }
+        self.report_incoming_checkpoint(now_ms);
         self.report_withheld_votes(now_ms);
         if state.has_quorum {
             self.report_clock_skew(now_ms);
+            self.report_leaderless_groups(now_ms);
+        }
+    }
+
+    /// Logs an event, and keeps it for the console.
+    fn log_event(&self, line: LogLine) {
+        match line.is_warning {
+            true => tracing::warn!("{}", line.text),
+            false => tracing::info!("{}", line.text),
+        }
+        let mut events = self.operator_warnings.recent_events.borrow_mut();
+        if events.len() == NODE_EVENTS_MAX {
+            events.pop_front();
+        }
+        events.push_back((clock::now_ms(), line));
+    }
+
+    /// The values of `node_eventN` in `INFO node`, oldest first.
+    pub fn recent_events(&self) -> Vec<String> {
+        let format = |(time_ms, line): &(u64, LogLine)| {
+            let level = if line.is_warning { "warning" } else { "info" };
+            format!("{time_ms} {level} {}", line.text)
+        };
+        self.operator_warnings
+            .recent_events
+            .borrow()
+            .iter()
+            .map(format)
+            .collect()
+    }
+
+    /// The values of `node_handshake_errorN` in `INFO node`.
+    pub fn handshake_errors(&self) -> Vec<String> {
+        let Some(rpc) = self.cluster.as_ref().map(|cluster| &cluster.rpc) else {
+            return Vec::new();
+        };
+        let describe = |(id, _)| Some(format!("{id} {}", rpc.transport.handshake_error(id)?));
+        rpc.members().into_iter().filter_map(describe).collect()
+    }
+
+    pub fn incoming_checkpoint(&self) -> Option<CheckpointProgress> {
+        self.cluster.as_ref()?.rpc.transport.incoming_checkpoint()
+    }
+
+    fn report_incoming_checkpoint(&self, now_ms: u64) {
+        let logged_ms = &self.operator_warnings.checkpoint_logged_ms;
+        match (self.incoming_checkpoint(), logged_ms.get()) {
+            (None, _) => return logged_ms.set(None),
+            (Some(_), Some(at_ms)) if now_ms < at_ms + CHECKPOINT_PROGRESS_LOG_MS => return,
+            (Some(progress), Some(_)) => tracing::info!("{progress}"),
+            (Some(_), None) => self.log_event(LogLine {
+                is_warning: false,
+                text: "this node is receiving a checkpoint from the leader".into(),
+            }),
+        }
+        logged_ms.set(Some(now_ms));
+    }
+
+    fn report_leaderless_groups(&self, now_ms: u64) {
+        let (map, mut conditions) = (
+            self.state_machine.group_map.borrow(),
+            self.operator_warnings.leaderless_groups.borrow_mut(),
+        );
+        for id in map
+            .ids()
+            .filter(|id| *id != self.group.id() && map.has_had_leader(*id))
+        {
+            let (is_warning, text) = match conditions.update(id, map.leader(id).is_none(), now_ms) {
+                Some(Transition::Started { .. }) => {
+                    (true, format!("group {id} has no known leader"))
+                }
+                Some(Transition::Ended { .. }) => (false, format!("group {id} has a leader again")),
+                Some(Transition::Repeated { .. }) | None => continue,
+            };
+            self.log_event(LogLine { is_warning, text });
         }
     }
 

@@ -18,6 +18,7 @@ use crate::base::config::{Config, LogBackend};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::limits::WITNESS_SEGMENT_BYTES;
+use crate::catalog::version;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::net::discovery::PeerDiscovery;
@@ -29,11 +30,13 @@ use crate::node::cluster::bootstrap_guard::BootstrapGuard;
 use crate::node::cluster::checkpoint_turn::CheckpointTurn;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::DigestChecker;
+use crate::node::cluster::info_requests::InfoRequests;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
 use crate::node::cluster::referral::Referrals;
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::fence;
+use crate::node::health::SurveyCollector;
 use crate::node::order::forwarded::AcceptedCalls;
 use crate::node::order::sequencer::Sequencer;
 use crate::node::peer_dispatch::PeerDispatcher;
@@ -216,13 +219,8 @@ pub async fn start_raft_with_storage(
     let timers = Rc::new(StageTimers::default());
     let log = with_timers(log, timers.clone());
     let shards = layout.shards;
-    let machine = StateMachine::new(
-        sequencer.clone(),
-        store,
-        shards,
-        KEY_HASH_SEED,
-        timers.clone(),
-    );
+    let (seed, order) = (KEY_HASH_SEED, sequencer.clone());
+    let machine = StateMachine::new(order, store, shards, seed, timers.clone());
     let state_machine = Rc::new(machine.with_log(&log, local.is_witness));
     state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
@@ -249,12 +247,14 @@ pub async fn start_raft_with_storage(
             discovery,
             bootstrap_promise,
             last_join_error: RefCell::default(),
+            join_refusals: RefCell::default(),
             group_map: state_machine.group_map.clone(),
             partitioner: OnceCell::new(),
             peer_withholds_until_ms: Cell::new(0),
             first_group_version: Cell::new(0),
             bootstrap_guard: BootstrapGuard::default(),
             referrals: Referrals::default(),
+            is_removed: Cell::new(false),
         });
         PeerDispatcher::start(cluster, mode, withholds_vote)
     });
@@ -282,6 +282,7 @@ pub async fn start_raft_with_storage(
         last_broadcast_fresh_as_of_ms: Cell::new(0),
         disk_space: DiskSpace::default(),
         step_down: StepDown::default(),
+        surveys: SurveyCollector::default(),
         last_leader: RefCell::new(None),
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
@@ -354,6 +355,8 @@ fn new_rpc(
         reads_by_lease: Cell::new(false),
         leaving_learners: RefCell::default(),
         accepted_calls: AcceptedCalls::default(),
+        info_requests: InfoRequests::default(),
+        version_max: Cell::new(version::FIRST),
         scripts: RefCell::default(),
     })
 }
@@ -405,6 +408,9 @@ pub(super) async fn listen(
 ) -> Result<Option<Transport>, Fatal> {
     if !has_address {
         return Ok(None);
+    }
+    if let Err(warning) = membership::check_certificate_name(config) {
+        tracing::warn!("{warning}");
     }
     let bind = config.bind();
     let host = bind

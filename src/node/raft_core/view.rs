@@ -57,8 +57,11 @@ impl RaftCore {
                 zone: member.member.zone.clone(),
                 voter: member.is_voter,
                 is_witness: member.member.is_witness,
-                reachable: !is_tracked
-                    || rpc.map_or(member.is_reachable, |rpc| rpc.is_reachable(member)),
+                reachable: match rpc {
+                    Some(rpc) if is_tracked => rpc.is_reachable(member),
+                    Some(rpc) => rpc.transport.connect_error(member.member.id).is_none(),
+                    None => member.is_reachable || !is_tracked,
+                },
                 last_contact_ms: member.last_contact_ms,
                 matched_index: member.matched_index,
             }

@@ -100,7 +100,13 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         may_wait: sections == ["keyspace"],
     };
     let count = counts_all_groups.then_some((engine.layout.raft_core, count));
-    let requests = to_each_core(0..engine.layout.cores, query).chain(count);
+    let survey = Some((engine.layout.raft_core, CoreRequest::Survey));
+    let (cores, survey) = match &sections[..] {
+        [name] if name == "health" || name == "members" => (0, survey),
+        [name] if name == "prometheus" => (engine.layout.cores, survey),
+        _ => (engine.layout.cores, None),
+    };
+    let requests = to_each_core(0..cores, query).chain(count).chain(survey);
     let to = (request.id, client.reserve_remote_reply());
     engine.scatter_gather.scatter(
         &mut engine.outbox.mailbox,

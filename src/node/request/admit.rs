@@ -16,7 +16,7 @@
 //!   for commands that need data.
 
 use crate::base::clock;
-use crate::base::error::{Unavailable, WITHHELD_VOTE_MESSAGE};
+use crate::base::error::{REMOVED_MESSAGE, Unavailable, WITHHELD_VOTE_MESSAGE};
 use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::slot_of;
 use crate::catalog::{SourcePhase, version};
@@ -438,6 +438,7 @@ impl Engine {
 
     fn loading_error(&self, text: &str) -> Error {
         Error::new(match self.status.degraded.are_votes_withheld {
+            _ if self.status.degraded.is_removed => format!("LOADING {REMOVED_MESSAGE}"),
             true => format!("{text}: {WITHHELD_VOTE_MESSAGE}"),
             false => {
                 format!("{text}. See its log for the reason. To change its settings, restart it")
@@ -490,7 +491,7 @@ impl Engine {
 fn version_too_low_error(name: &str, required: u16, version: u16) -> Error {
     Error::new(format!(
         "ERR '{name}' requires cluster version {required}; the cluster stays at version {version} until every node \
-         is upgraded"
+         is upgraded and cluster-version-max allows more"
     ))
 }
 

@@ -144,6 +144,23 @@ fn change_cluster(engine: &mut Engine, client: &mut Client, request: Request<'_>
     }
 }
 
+pub(super) fn spawn_cluster_change(
+    raft: &RaftCore,
+    requested: &ClusterChange,
+    respond: impl FnOnce(CoreResponse) + 'static,
+) {
+    let (cluster, change) = (raft.cluster.clone(), requested.to_string());
+    rt::spawn(async move {
+        let result = match cluster {
+            Some(cluster) => cluster.request_membership_change(&change).await,
+            None => Err(Error::from_static(
+                "ERR this node has no peer port: set peer-port",
+            )),
+        };
+        respond(CoreResponse::from_result(result));
+    });
+}
+
 /// `RAFT MOVE|RETIRE|SLOTSIZES ..`
 fn move_slots(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let words = Vec::from_iter(request.args.iter_from(1).map(String::from_utf8_lossy));

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use crate::base::clock;
+use crate::base::limits::HEALTHY_LAG_ENTRIES_MAX;
 use crate::base::metrics::{
     self, CommandStats, CpuInfo, Fields, MemoryInfo, MetricsSnapshot, ServerInfo,
 };
@@ -16,12 +17,13 @@ use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode};
-use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
+use crate::node::cluster::raft_reply::{insert_sync_fields, raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{
     self, Continuation, CoreReport, CoreRequest, CoreResponse, Gather,
 };
+use crate::node::health::Report;
 use crate::psync::insert_replica_fields;
 use crate::rt;
 
@@ -215,7 +217,19 @@ impl Engine {
     }
 
     fn info_reply(&self, sections: &[String], responses: &[CoreResponse]) -> Reply<'static> {
+        let survey = payloads!(Survey in responses)
+            .next()
+            .map(|survey| &**survey);
+        let evaluate = |survey| Report::new(survey, HEALTHY_LAG_ENTRIES_MAX);
+        match survey {
+            Some(survey) if sections == ["members"] => return Reply::Verbatim(survey.to_text()),
+            Some(survey) if sections == ["health"] => {
+                return Reply::Verbatim(format!("{}\n", evaluate(survey).to_json()));
+            }
+            _ => {}
+        }
         let mut snapshot = self.merge_reports(responses);
+        snapshot.health = survey.map(|survey| evaluate(survey).to_metrics());
         match payloads!(KeyCounts in responses).next() {
             None => {}
             Some(Ok(counts)) => snapshot.keyspace.clone_from(counts),
@@ -262,7 +276,7 @@ impl Engine {
     }
 
     /// Merges the cores' statistics reports into the metrics of the whole node.
-    fn merge_reports(&self, responses: &[CoreResponse]) -> MetricsSnapshot {
+    pub(super) fn merge_reports(&self, responses: &[CoreResponse]) -> MetricsSnapshot {
         let mut snapshot = MetricsSnapshot::default();
         let mut all = metrics::CoreMetrics::default();
         let (mut subscriptions, mut tracked) =
@@ -286,6 +300,8 @@ impl Engine {
             if let Some(raft) = &report.raft {
                 let (view, persistence) = &**raft;
                 snapshot.replication = replication_fields(view);
+                insert_sync_fields(&mut snapshot.replication, report.incoming_checkpoint);
+                snapshot.node.clone_from(&report.node_fields);
                 insert_replica_fields(&mut snapshot.replication, &report.replicas);
                 let source_link = report.source_link.as_ref();
                 self.add_source_fields(&mut snapshot.replication, view.is_leader(), source_link);
@@ -315,6 +331,22 @@ impl Engine {
         snapshot.memory.exempt_bytes = self.memory.exempt_bytes();
         snapshot.memory.used_bytes = used_bytes + snapshot.memory.exempt_bytes;
         snapshot.memory.startup_bytes = self.startup.used_bytes;
+        self.fill_catalog_memory_info(&mut snapshot);
+        snapshot.counters = all.counters;
+        // Hide internal commands, except that the internal transaction command is reported as `EXEC`.
+        all.commands
+            .move_stats(EXEC_ID, built_in_command("exec").id);
+        let named = all.commands.iter();
+        let named = named.filter_map(|(id, stats)| Some((by_id(id)?.name, stats.clone())));
+        snapshot.commands = named.filter(|(name, _)| !name.starts_with("__")).collect();
+        snapshot.errors = all.errors;
+        snapshot.stage_latencies = all.stage_latencies;
+        snapshot.request_latencies = all.request_latencies;
+        snapshot.latency_events = all.latency_events;
+        snapshot
+    }
+
+    fn fill_catalog_memory_info(&self, snapshot: &mut MetricsSnapshot) {
         let memory = &mut snapshot.memory;
         memory.log_bytes = snapshot.persistence.log_cache_bytes;
         memory.limit_bytes = self.config.memory_bytes_max(memory.system_bytes);
@@ -334,17 +366,6 @@ impl Engine {
             memory.libraries += 1;
             memory.functions_bytes += library.code.len();
         }
-        snapshot.counters = all.counters;
-        // Hide internal commands, except that the internal transaction command is reported as `EXEC`.
-        all.commands
-            .move_stats(EXEC_ID, built_in_command("exec").id);
-        let named = all.commands.iter();
-        let named = named.filter_map(|(id, stats)| Some((by_id(id)?.name, stats.clone())));
-        snapshot.commands = named.filter(|(name, _)| !name.starts_with("__")).collect();
-        snapshot.errors = all.errors;
-        snapshot.stage_latencies = all.stage_latencies;
-        snapshot.latency_events = all.latency_events;
-        snapshot
     }
 
     fn server_info(&self) -> ServerInfo {

@@ -90,10 +90,19 @@ impl Engine {
             error_reply_total(),
             self.metrics.counters.commands_processed,
         );
+        let started = self.metrics.request_latencies.start();
         let flow = match self.outbox.monitors.is_active {
             false => self.handle_request(client, id, resolved, args),
             true => self.handle_monitored(client, id, resolved, args),
         };
+        if started.is_some() || flow == Flow::Retry || client.postponed_since.is_some() {
+            self.sample_request(
+                client,
+                (resolved.spec.as_ref().ok().copied(), args),
+                started,
+                flow,
+            );
+        }
         if client.has_subscriber_counts() && flow != Flow::Retry {
             client.subscriber_counts = None;
         }

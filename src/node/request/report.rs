@@ -19,7 +19,7 @@ use crate::node::core::slot_scan::SlotScan;
 use crate::rt;
 use crate::shard::UnblockReason;
 
-use super::cluster::spawn_move_command;
+use super::cluster::{spawn_cluster_change, spawn_move_command};
 use super::{save, script, sentinel};
 
 impl Engine {
@@ -193,6 +193,7 @@ impl Engine {
             }
             CoreRequest::Acks(..)
             | CoreRequest::Members
+            | CoreRequest::Survey
             | CoreRequest::AwaitLeader
             | CoreRequest::KillPeerScripts { .. }
             | CoreRequest::Checkpoint(_)
@@ -202,7 +203,7 @@ impl Engine {
             | CoreRequest::Move(_)
             | CoreRequest::CountKeys { .. }
             | CoreRequest::PeerSubscriptions(_) => {
-                return self.spawn_request_task(origin_core, request_id, request);
+                return self.spawn_request_task(origin_core, request_id, request, clients);
             }
         };
         self.outbox.respond(origin_core, request_id, response);
@@ -222,6 +223,7 @@ impl Engine {
         if names.is_empty() {
             self.metrics.commands.reset_latencies();
             self.metrics.stage_latencies.reset();
+            self.metrics.request_latencies = Default::default();
             if let Some(raft) = &self.raft {
                 raft.timers.stages.borrow_mut().reset();
             }
@@ -254,7 +256,13 @@ impl Engine {
 
     /// On the Raft core: spawns a task for a slow request from core `from`. The task responds through
     /// [`TaskResponses`](crate::node::core::scatter_gather::TaskResponses).
-    fn spawn_request_task(&self, from: usize, request_id: u64, request: CoreRequest) {
+    fn spawn_request_task(
+        &self,
+        from: usize,
+        request_id: u64,
+        request: CoreRequest,
+        clients: &impl Clients,
+    ) {
         let Some(raft) = &self.raft else {
             return;
         };
@@ -295,19 +303,9 @@ impl Engine {
                     respond(CoreResponse::Cluster(view, topology.into()));
                 });
             }
+            CoreRequest::Survey => self.spawn_survey(raft, clients, respond),
             CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),
-            CoreRequest::ChangeCluster(requested) => {
-                let (cluster, change) = (raft.cluster.clone(), requested.to_string());
-                rt::spawn(async move {
-                    let result = match cluster {
-                        Some(cluster) => cluster.request_membership_change(&change).await,
-                        None => Err(Error::from_static(
-                            "ERR this node has no peer port: set peer-port",
-                        )),
-                    };
-                    respond(CoreResponse::from_result(result));
-                });
-            }
+            CoreRequest::ChangeCluster(change) => spawn_cluster_change(raft, &change, respond),
             CoreRequest::Move(command) => spawn_move_command(raft, command, respond),
             CoreRequest::CountKeys { may_wait } => {
                 super::scope::spawn_key_count(raft, may_wait, respond)

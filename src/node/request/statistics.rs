@@ -3,7 +3,6 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::limits::DATABASES;
-use crate::base::metrics::PersistenceInfo;
 use crate::client::Clients;
 use crate::command::session::Role;
 use crate::node::core::engine::Engine;
@@ -92,8 +91,7 @@ impl Engine {
                 .map_or(0, |(since_ms, last_ms)| last_ms - since_ms),
             ..CoreReport::default()
         };
-        let (source_link, backup) = clients.background_status();
-        report.source_link = source_link;
+
         if let Some(raft) = &self.raft {
             report
                 .metrics
@@ -151,17 +149,10 @@ impl Engine {
         report.tracking = self.outbox.tracking.stats();
         if let Some(raft) = &self.raft {
             let last_command_index = raft.sequencer.last_command_index();
-            report.topology = raft.topology();
+            self.add_raft_state(&mut report, raft, clients);
+            report.round_trips = raft.round_trips();
             report.replicas = self.outbox.psync.views(last_command_index, self.now_ms);
         }
-        report.round_trips = { self.raft.as_ref() }.map_or(Vec::new(), |raft| raft.round_trips());
-        report.raft = self.raft.as_ref().map(|raft| {
-            let persistence = PersistenceInfo {
-                backup,
-                ..raft.persistence_info()
-            };
-            Box::new((raft.cluster_view(), persistence))
-        });
         report
     }
 }

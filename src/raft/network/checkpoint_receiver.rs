@@ -22,10 +22,13 @@ use futures::stream::{self, StreamExt};
 use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 
+use super::checkpoint_progress::CheckpointProgress;
 use super::checkpoint_sender::{AnnounceResponse, ChunkProgress};
 use super::counters::Counters;
 use super::inbound::{ResponseFuture, encode_response, reject};
-use crate::base::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
+use crate::base::limits::{
+    CHECKPOINT_PROGRESS_IDLE_MS, PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX,
+};
 use crate::raft::Group;
 use crate::raft::applier::CheckpointChunks;
 use crate::raft::lineage::check_may_reveal_vote;
@@ -55,7 +58,10 @@ struct IncomingCheckpoint {
     scratch_bytes: u64,
     chunk_count: u64,
     checksum: Hasher,
+    started: Instant,
     last_active: Instant,
+    /// The sender's estimate of all chunks' bytes.
+    size_estimate: Option<u64>,
     pending_install: Option<InstallFuture>,
 }
 
@@ -125,7 +131,9 @@ impl CheckpointReceiver {
                     scratch_bytes: 0,
                     chunk_count: 0,
                     checksum: Hasher::new(),
+                    started: Instant::now(),
                     last_active: Instant::now(),
+                    size_estimate: None,
                     pending_install: None,
                 })
             }
@@ -215,6 +223,23 @@ impl CheckpointReceiver {
         // The install continues even if the sender disconnects.
         rt::spawn(installing.clone().map(drop));
         installing.boxed_local()
+    }
+
+    pub(super) fn progress(&self) -> Option<CheckpointProgress> {
+        let current = self.current.borrow();
+        let incoming = current.as_ref()?;
+        let is_installing = incoming.pending_install.is_some();
+        let is_active =
+            incoming.last_active.elapsed() < Duration::from_millis(CHECKPOINT_PROGRESS_IDLE_MS);
+        let (bytes, elapsed) = (incoming.scratch_bytes, incoming.started.elapsed());
+        (is_installing || is_active)
+            .then(|| CheckpointProgress::new(bytes, incoming.size_estimate, elapsed, is_installing))
+    }
+
+    pub(super) fn set_size_estimate(&self, bytes: u64) {
+        if let Some(incoming) = &mut *self.current.borrow_mut() {
+            incoming.size_estimate = Some(bytes);
+        }
     }
 
     /// Discards a transfer that has been idle for too long.

@@ -27,8 +27,8 @@ use super::frame::{Frame, FrameError};
 use super::handshake::{self, Compatibility, HandshakeError, Hello};
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
-    PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS,
-    PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
+    CONNECT_FAILURE_VALID_MS, PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS,
+    PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
 };
 use crate::base::metrics::Histogram;
 use crate::rt::CoreInstant;
@@ -74,6 +74,39 @@ pub(super) struct Link {
     has_connected_before: Cell<bool>,
     /// Whether the next connection attempt uses the node's alternative address, if it has one.
     try_alternate_address: Cell<bool>,
+    /// When and why the last attempt to connect failed, if it did.
+    connect_failure: RefCell<Option<(Instant, ConnectError)>>,
+}
+
+/// Why a connection to a peer could not be opened.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConnectError {
+    Unreachable(String),
+    /// The peer answers, but one side rejects the other, as for a wrong certificate or secret.
+    Handshake(String),
+}
+
+impl From<HandshakeError> for ConnectError {
+    fn from(error: HandshakeError) -> ConnectError {
+        match &error {
+            HandshakeError::Io(cause)
+                if !cause
+                    .get_ref()
+                    .is_some_and(|cause| cause.is::<rustls::Error>()) =>
+            {
+                ConnectError::Unreachable(error.to_string())
+            }
+            HandshakeError::WrongNodeId(_) => ConnectError::Unreachable(error.to_string()),
+            _ => ConnectError::Handshake(error.to_string()),
+        }
+    }
+}
+
+impl std::fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (ConnectError::Unreachable(reason) | ConnectError::Handshake(reason)) = self;
+        f.write_str(reason)
+    }
 }
 
 enum LinkState {
@@ -117,6 +150,7 @@ impl Link {
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
             has_connected_before: Cell::new(false),
             try_alternate_address: Cell::new(false),
+            connect_failure: RefCell::default(),
         })
     }
 
@@ -203,16 +237,22 @@ impl Link {
         let deadline = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
         let connected = match net::with_timeout(deadline, self.connect()).await {
             Some(connected) => connected,
-            None => Err("timed out".to_string()),
+            None => Err(ConnectError::Unreachable("timed out".into())),
         };
         let started = Instant::now();
+        self.connect_failure.replace(
+            connected
+                .as_ref()
+                .err()
+                .map(|error| (started, error.clone())),
+        );
         let reason = match connected {
             Ok((channel, reader)) => {
                 let reason = self.exchange_frames(&channel, reader).await;
                 channel.stream().shutdown();
                 reason
             }
-            Err(reason) => reason,
+            Err(error) => error.to_string(),
         };
         // Reset the backoff after a connection that lasted a while.
         if started.elapsed() > Duration::from_millis(PEER_CONNECT_TIMEOUT_MS) {
@@ -222,19 +262,21 @@ impl Link {
     }
 
     /// Opens a connection and completes the handshake.
-    pub(super) async fn connect(&self) -> Result<(Channel, Reader), String> {
+    pub(super) async fn connect(&self) -> Result<(Channel, Reader), ConnectError> {
         let address = self.next_address();
         let found = net::resolve(&address.host, address.peer_port).await;
-        let found = found.map_err(|error| error.to_string())?;
-        let mut refused = None;
+        let found = found.map_err(|error| ConnectError::Unreachable(error.to_string()))?;
+        let mut refused = HandshakeError::NoCredentials;
         for secret in self.local.auth.secrets() {
-            let stream = connect_any(&found).await?;
+            let stream = connect_any(&found, self.local.auth.allows_remote())
+                .await
+                .map_err(ConnectError::Unreachable)?;
             match self.handshake(stream, &address.host, &secret).await {
-                Err(reason) if reason.may_be_wrong_secret() => refused = Some(reason),
-                result => return result.map_err(|refused| refused.to_string()),
+                Err(reason) if reason.may_be_wrong_secret() => refused = reason,
+                result => return Ok(result?),
             }
         }
-        Err(refused.map_or_else(String::new, |refused| refused.to_string()))
+        Err(refused.into())
     }
 
     /// The address to try next. Alternates between the target's address and its alternative address, if there is one.
@@ -380,6 +422,15 @@ impl Link {
         false
     }
 
+    pub(super) fn recent_connect_error(&self) -> Option<ConnectError> {
+        let (at, error) = self.connect_failure.borrow().clone()?;
+        (at.elapsed() < Duration::from_millis(CONNECT_FAILURE_VALID_MS)).then_some(error)
+    }
+
+    pub(super) fn was_used_within(&self, window: Duration) -> bool {
+        CoreInstant::now() - self.last_request_at.get() < window
+    }
+
     pub(super) fn is_up(&self) -> bool {
         matches!(*self.state.borrow(), LinkState::Up(..))
     }
@@ -405,7 +456,7 @@ impl Link {
 
 /// Connects to the first of `addresses` that accepts. Each address but the last gets only a fraction of the connect
 /// timeout, so that an address that drops packets cannot use up all of it.
-async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
+async fn connect_any(addresses: &[SocketAddr], has_credentials: bool) -> Result<Stream, String> {
     let Some((last, others)) = addresses.split_last() else {
         return Err("no known address".to_string());
     };
@@ -418,7 +469,7 @@ async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     }
     let connected = Stream::connect(*last).await;
     connected.map_err(|error| match error.kind() {
-        io::ErrorKind::ConnectionRefused if !last.ip().is_loopback() => {
+        io::ErrorKind::ConnectionRefused if !last.ip().is_loopback() && !has_credentials => {
             format!("{error}; a node without a cluster-secret may listen on loopback only")
         }
         _ => error.to_string(),
@@ -454,7 +505,7 @@ mod tests {
             let listener = net::Listener::bind(any).unwrap();
             let addresses = [unresponsive, listener.address().unwrap()];
             let time = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
-            let connected = net::with_timeout(time, connect_any(&addresses)).await;
+            let connected = net::with_timeout(time, connect_any(&addresses, true)).await;
             let stream = connected
                 .expect("the connection is made before the timeout")
                 .unwrap();

@@ -36,6 +36,7 @@
 mod admission;
 mod architecture;
 mod channel;
+mod checkpoint_progress;
 mod checkpoint_receiver;
 mod checkpoint_sender;
 mod connection;
@@ -66,8 +67,10 @@ use futures::future::LocalBoxFuture;
 pub use admission::PeerAuthSettings;
 pub use architecture::Architecture;
 pub use channel::PeerCertificates;
+pub use checkpoint_progress::CheckpointProgress;
 pub use connections::PeerConnection;
 pub use counters::TransportCounters;
+pub use link::ConnectError;
 pub use peer_call::PeerCall;
 pub use transport::{Transport, TransportOptions};
 

@@ -96,6 +96,14 @@ peer_calls! {
     /// Tells the leader that a Sentinel client is being sent to it.
     SentinelReferral = 61,
 
+    // node/cluster/info_requests.rs
+    /// Asks for the `INFO` fields from which the cluster's health is evaluated.
+    NodeInfo = 62,
+
+    // raft/network/checkpoint_progress.rs
+    /// Announces the estimated size of the checkpoint that the caller is sending.
+    CheckpointSize = 63,
+
     // features/pubsub/relay.rs
     /// Delivers pub/sub messages.
     PubSubMessages = 10,
@@ -184,6 +192,8 @@ mod tests {
             (42, PeerCall::BootstrapPromise),
             (60, PeerCall::HandoffOffer),
             (61, PeerCall::SentinelReferral),
+            (62, PeerCall::NodeInfo),
+            (63, PeerCall::CheckpointSize),
             (72, PeerCall::EventualConsistencySync),
             (80, PeerCall::GroupReports),
             (81, PeerCall::RunForwardedCommands),

@@ -38,7 +38,7 @@ use super::connection::Outbox;
 use super::connection_class::{ConnectionClass, RequestKind};
 use super::counters::{Counters, TransportCounters};
 use super::handshake::Compatibility;
-use super::link::{Link, LinkTarget, LocalNode, ResponseReceiver, await_response};
+use super::link::{ConnectError, Link, LinkTarget, LocalNode, ResponseReceiver, await_response};
 use super::repeater::{self, HeartbeatRepeater};
 use super::{CallError, PeerHandler};
 
@@ -323,6 +323,28 @@ impl Transport {
             || links
                 .iter()
                 .any(|(target, link)| target.id == node_id && link.is_up())
+    }
+
+    /// Why this node cannot connect to `node_id`. `None` if it can, or has not tried lately.
+    pub fn connect_error(&self, node_id: u64) -> Option<ConnectError> {
+        let links = self.0.links.borrow();
+        let links = links
+            .iter()
+            .filter(|(target, _)| target.id == node_id)
+            .map(|(_, link)| link);
+        let is_up = links.clone().any(|link| link.is_up());
+        links
+            .filter_map(|link| link.recent_connect_error())
+            .max()
+            .filter(|_| !is_up)
+    }
+
+    /// The reason of a [`ConnectError::Handshake`].
+    pub fn handshake_error(&self, node_id: u64) -> Option<String> {
+        match self.connect_error(node_id)? {
+            ConnectError::Handshake(reason) => Some(reason),
+            ConnectError::Unreachable(_) => None,
+        }
     }
 
     /// Sets alternative addresses to try for members whose address may have changed, keyed by node id and the address

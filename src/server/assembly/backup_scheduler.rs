@@ -138,6 +138,10 @@ impl BackupScheduler {
                 Ok(pause) => pause,
                 // The node is stopping, so this is not a failure.
                 Err(_) if state.is_stopped => return,
+                // Another node has started the same backup in the same second.
+                Err(error) if error.contains(backup_store::FILE_LOCKED_ERROR) => {
+                    RETRY_DELAY.min(Duration::from_secs(job.plan.interval_s))
+                }
                 // The cluster is still forming.
                 Err(error)
                     if error.contains(NOTHING_APPLIED_ERROR) || error == GROUPS_FORMING_ERROR =>

@@ -46,11 +46,11 @@ use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
 use bucket::Bucket;
-use file::{FILE_LOCKED_ERROR, LocalFile, PARTIAL_SUFFIX};
+use file::{LocalFile, PARTIAL_SUFFIX};
 use upload::Upload;
 
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
-pub use file::{BackupWriter, FileAccess};
+pub use file::{BackupWriter, FILE_LOCKED_ERROR, FileAccess};
 pub use groups::{MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
 pub use metadata::BackupMetadata;
 pub use output::Output;

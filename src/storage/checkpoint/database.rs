@@ -5,6 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use fjall::compaction::Leveled;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
@@ -45,6 +46,8 @@ pub(super) struct CheckpointDb {
     newest: Mutex<Option<NewestCheckpoint>>,
     /// `None` after a failure, until the next use reopens it.
     database: Mutex<Option<Database>>,
+    /// See `Store::export_size_estimate`.
+    pub export_bytes: AtomicU64,
 }
 
 struct NewestCheckpoint {
@@ -60,6 +63,7 @@ impl CheckpointDb {
             dir: dir.to_path_buf(),
             newest: Mutex::default(),
             database: Mutex::default(),
+            export_bytes: AtomicU64::new(0),
         };
         checkpoint_db.database()?;
         checkpoint_db

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar};
 use std::task::{Context, Poll, Waker};
 
@@ -72,6 +73,11 @@ impl Store {
             wake_registration: WakeRegistration::default(),
         };
         Some((meta, export))
+    }
+
+    /// The estimated size of the export that has last been read, in bytes.
+    pub fn export_size_estimate(&self) -> Option<u64> {
+        Some(self.checkpoint_db().export_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
     }
 }
 
@@ -196,9 +202,19 @@ impl PinnedCheckpoint {
         // A single thread reads, so the lock is uncontended.
         let encoder = Mutex::<FrameEncoder>::default();
         let lock_encoder = || encoder.lock();
+        let (estimate, read_bytes) = (&self.checkpoint_db.export_bytes, AtomicU64::new(0));
+        estimate.store(self.meta.total_bytes(), Relaxed);
+        // The size of several layers includes superseded rows, which are not sent.
+        let extrapolate = |entries: u64, total: u64| {
+            if self.meta.layers.len() > 1 && entries < total {
+                let bytes = read_bytes.load(Relaxed) as f64 * total as f64 / entries as f64;
+                estimate.store(self.meta.total_bytes().min(bytes as u64), Relaxed);
+            }
+        };
         queue.put(lock_encoder().encode_start())?;
         let sink = |_| {
             |chunk: Vec<u8>| -> Result<(), Fatal> {
+                read_bytes.fetch_add(chunk.len() as u64, Relaxed);
                 let frames =
                     lock_encoder()
                         .encode_chunk(&chunk)
@@ -214,7 +230,7 @@ impl PinnedCheckpoint {
             &self.keyspaces,
             1,
             sink,
-            |_, _| {},
+            extrapolate,
         )?;
         queue.put(lock_encoder().encode_end())
     }

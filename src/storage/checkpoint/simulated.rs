@@ -316,6 +316,10 @@ impl Store {
         checkpoint_db.as_ref().map(|(meta, _)| meta.clone())
     }
 
+    pub fn export_size_estimate(&self) -> Option<u64> {
+        self.newest().map(|meta| meta.total_bytes())
+    }
+
     /// The newest checkpoint with its content.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
         let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;

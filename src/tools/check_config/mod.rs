@@ -22,7 +22,7 @@ use crate::catalog;
 use crate::command::{self, ConfiguredUsers};
 use crate::net::discovery;
 use crate::net::tls::Settings;
-use crate::node::{BootstrapMode, advertised_address};
+use crate::node::{BootstrapMode, advertised_address, check_certificate_name};
 use crate::raft::PeerCertificates;
 use crate::rt::socket::unix_group_id;
 use crate::server::socket::resolve_bind;
@@ -106,6 +106,7 @@ fn error_text(error: Fatal) -> String {
 /// The warnings that a node would log at start-up.
 fn startup_warnings(config: &Config) -> Vec<String> {
     let mut warnings = config.notices().to_vec();
+    warnings.extend(check_certificate_name(config).err());
     if let Some(path) = config.pid_file()
         && let Err(error) = machine::can_write_file(path, Some(config.dir()))
     {

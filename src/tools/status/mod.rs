@@ -1,37 +1,37 @@
 //! `quorate status`: the members, leader, lag and last backup of a cluster, and its health as the exit status.
 //!
-//! Queries the given node (the seed), then all other members in parallel (`probe.rs`): only the leader knows the lag,
-//! and only the node that made a backup may know of it. `report.rs` evaluates the responses, and `render.rs` prints the
-//! result. `groups.rs` does the same for the other Raft groups, if the cluster has several.
+//! `probe.rs` surveys the nodes, `node::health` evaluates the survey, and `render.rs` prints the result.
 
-mod archive;
-mod groups;
 mod probe;
 mod render;
-mod report;
 
 use std::time::Duration;
 
+use crate::base::limits::HEALTHY_LAG_ENTRIES_MAX;
+use crate::node::health::{Health, Report};
+
 use super::arguments::Arguments;
-use super::options::{SERVER_ADDRESS_HELP, connection_args, flag, option, positional};
+use super::options::{
+    LOCAL_SERVER, SERVER_ADDRESS_HELP, connection_args, flag, option, positional,
+};
 use super::outcome::Failure;
 use super::output::{errln, outln};
 use super::{EntryPoint, Tool};
 
-use report::{Health, Report};
+pub use probe::{member_endpoint, survey_cluster};
 
 pub const TOOL: Tool = Tool {
     name: "status",
-    summary: "Show a cluster's members, leader, lag and last backup",
+    summary: "Show a cluster's health, members, leader, lag and last backup",
     details: "\
-Shows a cluster's members, leader, replication lag and last scheduled backup. It asks SERVER, then the other
-members with the same credentials. The user needs +info +raft|peers, and in a partitioned cluster
-+raft|groups: there it shows every group.",
+Shows a cluster's health with the next step for each problem, and the members of all its groups. It asks SERVER,
+and with the same credentials any member that SERVER cannot report on. The user needs +info +raft|peers, and in
+a partitioned cluster +raft|groups.",
     define_arguments: |command| {
         let timeout = "How long to wait for SERVER, and then for the others [default: 3]";
         let lag = "A member that lags by more log entries is a problem [default: 10000]";
         command
-            .arg(positional("SERVER", "Any member of the cluster"))
+            .arg(positional("SERVER", "Any member of the cluster").required(false).default_value(LOCAL_SERVER))
             .arg(flag("--json", "Print one JSON object"))
             .arg(option("--timeout", "SECONDS", timeout))
             .arg(option("--max-lag", "ENTRIES", lag))
@@ -52,28 +52,28 @@ Exit status:
 const TIMEOUT_DEFAULT_S: f64 = 3.0;
 const TIMEOUT_MAX_S: f64 = 3600.0;
 
-/// The default of `--max-lag`, in log entries. Under load even a healthy follower lags by the few entries that are in
-/// flight.
-const DEFAULT_MAX_LAG_ENTRIES: u64 = 10_000;
-
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let timeout = parse_timeout(arguments)?;
     let lag_max = arguments
         .number("--max-lag")?
-        .unwrap_or(DEFAULT_MAX_LAG_ENTRIES);
-    let server = arguments.endpoint(&arguments.positional[0])?;
-    let report = match probe::probe_cluster(&server, timeout) {
-        Ok(probes) => groups::cluster_report(&server, &probes, timeout, lag_max),
-        Err(error) => Report::from_error(error),
+        .unwrap_or(HEALTHY_LAG_ENTRIES_MAX);
+    let named = arguments.positional.first();
+    let server = arguments.endpoint(named.map_or(LOCAL_SERVER, String::as_str))?;
+    let report = match survey_cluster(&server, timeout) {
+        Ok(survey) => Report::new(&survey, lag_max),
+        Err(error) => Report::from_error(&error),
     };
     if arguments.has("--json") {
-        outln!("{:#}", render::to_json(&report));
-    } else if matches!(report.health, Health::Error | Health::Unreachable) {
-        errln!("quorate status: {}", report.problems.join("\n"));
+        outln!("{:#}", report.to_json());
+    } else if matches!(report.health(), Health::Error | Health::Unreachable) {
+        errln!("quorate status: {}", report.problems[0].message);
+        if named.is_none() && report.health() == Health::Unreachable {
+            errln!("For a node at another address: quorate status HOST:PORT");
+        }
     } else {
         outln!("{}", render::to_text(&report).trim_end());
     }
-    match report.health {
+    match report.health() {
         Health::Healthy => Ok(()),
         health => Err(Failure::AlreadyReported(health as u8)),
     }

@@ -1,190 +1,146 @@
-//! Asks the members of a cluster for their state, within a deadline. The *seed* is the node that is asked first, and
-//! that lists the other members.
+//! Surveys a cluster from outside, within a deadline. The node on the command line (the *seed*) relays what the other
+//! nodes report to it. The tool asks the rest itself, such as nodes of an earlier release.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crate::base::address::NodeAddress;
-use crate::base::slot::{SLOTS, SlotRange};
-use crate::net::resp_client::{Endpoint, Info, Reply};
+use crate::base::limits::SURVEY_ROUNDS;
+use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
+use crate::node::health::{NOT_JOINED_MESSAGE, NodeInfo, ProbeError, Survey, client_address};
 use crate::tools::output::redacted;
 
-/// Limits the number of probe threads, however many members a server reports. No real cluster is this large.
-const MEMBERS_MAX: usize = 64;
+/// Bounds the threads, however many members a server reports.
+const CONCURRENT_PROBES_MAX: usize = 256;
 
-/// The message names two possible causes, because a member that restarts without a quorum replies like a new node.
-pub const NOT_JOINED_MESSAGE: &str =
-    "the node has not joined a cluster, or has found no leader since it started";
-
-/// The status that one node reports.
-pub struct ProbedNode {
-    pub info: Info,
-    /// On a follower: the ids of the members that its leader cannot reach, from `RAFT PEERS`. `INFO` lacks them.
-    pub unreachable_ids: Option<Vec<String>>,
-    /// The addresses of each group's members, by group id. Filled only for the node named on the command line (the
-    /// seed), and only if the user may run `RAFT GROUPS`.
-    pub group_members: BTreeMap<String, Vec<String>>,
-}
-
-/// Why a node could not be probed. Each message names the node.
-#[derive(Clone)]
-pub enum ProbeError {
-    /// No connection, or no reply in time.
-    Unreachable(String),
-    /// The node runs, but does not know its cluster yet.
-    NotJoined(String),
-    /// The server rejects the credentials, or is not quorate.
-    Refused(String),
-}
-
-pub struct ProbeResults {
-    /// The seed's node id.
-    pub seed_id: String,
-    /// Results by node id, including the seed's.
-    pub nodes: BTreeMap<String, Result<ProbedNode, ProbeError>>,
-}
-
-/// The value of a `raft_memberN` or `cluster_groupN` field of `INFO`: comma-separated `name=value` pairs.
-#[derive(Clone, Copy)]
-pub struct InfoRecord<'a>(pub &'a str);
-
-impl<'a> InfoRecord<'a> {
-    /// The value of the pair with this name. Empty if there is none.
-    pub fn get(self, name: &str) -> &'a str {
-        let mut fields = self.0.split(',');
-        let value = fields.find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
-        value.unwrap_or_default()
-    }
-
-    /// The member's client address, without the `@port` suffix for peers.
-    pub fn address(self) -> &'a str {
-        self.get("address").split('@').next().unwrap_or_default()
-    }
-}
-
-impl ProbedNode {
-    pub fn from_info(info: Info) -> ProbedNode {
-        ProbedNode {
-            info,
-            unreachable_ids: None,
-            group_members: BTreeMap::new(),
-        }
-    }
-
-    pub fn is_partitioned(&self) -> bool {
-        let slots = self.info.field("cluster_group_slots");
-        slots.is_some_and(|slots| slots != SlotRange::ALL.to_string())
-            || self.info_number("cluster_groups") > Some(1)
-            || self.info.text("cluster_forming") == "1"
-    }
-
-    pub fn groups(&self) -> impl Iterator<Item = InfoRecord<'_>> {
-        let line = |index| self.info.field(&format!("cluster_group{index}"));
-        (0..SLOTS).map_while(line).map(InfoRecord)
-    }
-
-    pub fn id(&self) -> &str {
-        self.info.text("raft_node_id")
-    }
-
-    pub fn info_number(&self, name: &str) -> Option<u64> {
-        self.info.number(name).ok()
-    }
-
-    pub fn is_leader(&self) -> bool {
-        self.info.text("raft_role") == "leader"
-    }
-
-    pub fn members(&self) -> impl Iterator<Item = InfoRecord<'_>> {
-        let line = |index| self.info.field(&format!("raft_member{index}"));
-        (0..MEMBERS_MAX).map_while(line).map(InfoRecord)
-    }
-}
-
-impl ProbeError {
-    pub fn message(&self) -> &str {
-        match self {
-            ProbeError::Unreachable(text)
-            | ProbeError::NotJoined(text)
-            | ProbeError::Refused(text) => text,
-        }
-    }
-}
-
-/// Probes `server`, then the other members that it lists. Takes at most twice the timeout.
+/// Each step waits for at most `timeout`.
 ///
 /// # Errors
 /// If `server` cannot be probed.
-pub fn probe_cluster(server: &Endpoint, timeout: Duration) -> Result<ProbeResults, ProbeError> {
-    let first = probe_all(std::slice::from_ref(server), timeout, false).remove(0)?;
-    Ok(probe_members(server, first, timeout))
+pub fn survey_cluster(server: &Endpoint, timeout: Duration) -> Result<Survey, ProbeError> {
+    let (started, mut unreachable) = (Instant::now(), BTreeMap::new());
+    let survey = survey_once(server, timeout, &mut unreachable)?;
+    // After waiting for a hung node, the other answers are out of date.
+    match started.elapsed() > timeout && !unreachable.is_empty() {
+        true => survey_once(server, timeout, &mut unreachable),
+        false => Ok(survey),
+    }
 }
 
-/// Probes the other members that `first` lists, with the credentials of `server`.
-pub fn probe_members(server: &Endpoint, first: ProbedNode, timeout: Duration) -> ProbeResults {
-    let seed_id = first.id().to_string();
-    let (mut ids, mut endpoints) = (Vec::new(), Vec::new());
-    for member in first.members().filter(|member| member.get("id") != seed_id) {
-        if let Ok(NodeAddress { host, port, .. }) = member.get("address").parse() {
-            ids.push(member.get("id").to_string());
-            endpoints.push(Endpoint {
-                host,
-                port,
-                ..server.clone()
-            });
+/// Adds the nodes that do not answer to `unreachable`, and does not probe those that it already has.
+fn survey_once(
+    server: &Endpoint,
+    timeout: Duration,
+    unreachable: &mut BTreeMap<String, ProbeError>,
+) -> Result<Survey, ProbeError> {
+    let (mut survey, mut client) = Probe::start(server, timeout, move |server| {
+        let (seed, mut client) = probe(server, timeout, false)?;
+        let groups = match seed.is_partitioned() {
+            true => client
+                .call(&["RAFT", "GROUPS"])
+                .map_err(|error| connection_error(server, &error))?
+                .items()
+                .iter()
+                .filter_map(parse_group_members)
+                .collect(),
+            false => BTreeMap::new(),
+        };
+        Ok((Survey::new(seed, groups), client))
+    })
+    .finish()?;
+    let relay = move |server: &Endpoint| {
+        client
+            .call(&["INFO", "members"])
+            .map_err(|error| connection_error(server, &error))
+    };
+    if let Ok(relayed) = Probe::start(server, timeout, relay).finish() {
+        survey.record_text(&relayed.text());
+    }
+    for _ in 0..SURVEY_ROUNDS {
+        for addresses in survey.missing_addresses().chunks(CONCURRENT_PROBES_MAX) {
+            let start = |address: &String| {
+                unreachable.get(address).cloned().map_or(Ok(()), Err)?;
+                let member = member_endpoint(server, address).map_err(ProbeError::Unreachable)?;
+                Ok(Probe::start(&member, timeout, move |member| {
+                    Ok(probe(member, timeout, true)?.0)
+                }))
+            };
+            let probes = Vec::from_iter(addresses.iter().map(start));
+            for (address, probe) in addresses.iter().zip(probes) {
+                let result = probe.and_then(Probe::finish);
+                if let Err(error @ ProbeError::Unreachable(_)) = &result {
+                    unreachable.insert(address.clone(), error.clone());
+                }
+                survey.record(address, result);
+            }
         }
     }
-    let mut nodes = BTreeMap::new();
-    let results = probe_all(&endpoints, timeout, true);
-    for ((id, endpoint), node) in ids.into_iter().zip(&endpoints).zip(results) {
-        // After address translation or a wiped directory, another node may have the member's address.
-        let node = node.and_then(|node| match node.id() == id {
-            true => Ok(node),
-            false => Err(ProbeError::Unreachable(format!(
-                "{endpoint}: another node has this address"
-            ))),
-        });
-        nodes.insert(id, node);
+    Ok(survey)
+}
+
+/// The member at `address`, with the credentials and TLS settings of `server`.
+pub fn member_endpoint(server: &Endpoint, address: &str) -> Result<Endpoint, String> {
+    let Endpoint { host, port, .. } = Endpoint::parse(client_address(address))?;
+    Ok(Endpoint {
+        host,
+        port,
+        ..server.clone()
+    })
+}
+
+/// A query on its own thread, which is abandoned at the deadline. Socket timeouts would not be enough: name resolution
+/// has no timeout, and a socket's timeout restarts with every byte.
+struct Probe<T> {
+    result: io::Result<mpsc::Receiver<Result<T, ProbeError>>>,
+    deadline: Instant,
+    timeout_message: String,
+}
+
+impl<T: Send + 'static> Probe<T> {
+    fn start(
+        endpoint: &Endpoint,
+        timeout: Duration,
+        query: impl FnOnce(&Endpoint) -> Result<T, ProbeError> + Send + 'static,
+    ) -> Self {
+        let ((sender, receiver), target) = (mpsc::channel(), endpoint.clone());
+        // A plaintext port takes a TLS handshake for an incomplete request.
+        let hint = if endpoint.tls.is_some() {
+            "; it may be down, or this port may not use TLS"
+        } else {
+            ""
+        };
+        let thread = std::thread::Builder::new().spawn(move || drop(sender.send(query(&target))));
+        Probe {
+            result: thread.map(|_| receiver),
+            deadline: Instant::now() + timeout,
+            timeout_message: redacted(&format!("{endpoint}: no answer within {timeout:?}{hint}")),
+        }
     }
-    nodes.insert(seed_id.clone(), Ok(first));
-    ProbeResults { seed_id, nodes }
-}
 
-/// Probes each endpoint on its own thread, which is abandoned at the deadline. Socket timeouts would not be enough:
-/// name resolution has no timeout, and a socket's timeout restarts with every byte. `are_members` is false only for the
-/// node named on the command line.
-pub fn probe_all(
-    endpoints: &[Endpoint],
-    timeout: Duration,
-    are_members: bool,
-) -> Vec<Result<ProbedNode, ProbeError>> {
-    let deadline = Instant::now() + timeout;
-    let start = |endpoint: &Endpoint| {
-        let ((sender, receiver), endpoint) = (mpsc::channel(), endpoint.clone());
-        let work = move || drop(sender.send(probe(&endpoint, timeout, are_members)));
-        std::thread::Builder::new().spawn(work).map(|_| receiver)
-    };
-    let pending: Vec<_> = endpoints.iter().map(start).collect();
-    let finish = |(receiver, endpoint): (io::Result<mpsc::Receiver<_>>, &Endpoint)| {
-        let receiver = receiver
+    fn finish(self) -> Result<T, ProbeError> {
+        let result = self
+            .result
             .map_err(|error| ProbeError::Refused(format!("cannot start a thread: {error}")))?;
-        let timed_out = format!("{endpoint}: no answer within {timeout:?}");
-        receiver
-            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
-            .unwrap_or_else(|_| Err(ProbeError::Unreachable(redacted(&timed_out))))
-    };
-    pending.into_iter().zip(endpoints).map(finish).collect()
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        result
+            .recv_timeout(remaining)
+            .unwrap_or(Err(ProbeError::Unreachable(self.timeout_message)))
+    }
 }
 
+fn connection_error(endpoint: &Endpoint, error: &io::Error) -> ProbeError {
+    ProbeError::Unreachable(redacted(&format!("{endpoint}: {error}")))
+}
+
+/// `is_member` is false only for the seed.
 fn probe(
     endpoint: &Endpoint,
     timeout: Duration,
     is_member: bool,
-) -> Result<ProbedNode, ProbeError> {
+) -> Result<(NodeInfo, RespClient), ProbeError> {
     let with_endpoint = |reason: &dyn std::fmt::Display| redacted(&format!("{endpoint}: {reason}"));
-    let broken = |error: io::Error| ProbeError::Unreachable(with_endpoint(&error));
+    let broken = |error: io::Error| connection_error(endpoint, &error);
     let refused = |what: &str, reason: String| match reason.starts_with("LOADING this node") {
         true => ProbeError::NotJoined(with_endpoint(&NOT_JOINED_MESSAGE)),
         false => ProbeError::Refused(with_endpoint(&format!("{what}: {reason}"))),
@@ -223,32 +179,28 @@ fn probe(
         let reason = format!("not a quorate server{product}");
         return Err(ProbeError::Refused(with_endpoint(&reason)));
     }
-    let mut node = ProbedNode::from_info(info);
-    if !node.is_leader() && node.info.text("raft_has_quorum") == "1" {
+    let more = remote.call(&["INFO", "node"]).map_err(broken)?;
+    let mut node = NodeInfo::parse(&(info.0 + &more.text()));
+    if !node.is_leader() && node.is_set("raft_has_quorum") {
         let peers = remote
             .call(&["RAFT", "PEERS"])
             .map_err(broken)?
             .into_result();
         node.unreachable_ids = peers.ok().map(|peers| unreachable_ids(&peers));
     }
-    if !is_member && node.is_partitioned() {
-        let groups = remote
-            .call(&["RAFT", "GROUPS"])
-            .map_err(broken)?
-            .into_result();
-        let groups = groups.iter().flat_map(Reply::items);
-        node.group_members = groups.filter_map(parse_group_members).collect();
-    }
-    Ok(node)
+    Ok((node, remote))
 }
 
-fn parse_group_members(group: &Reply) -> Option<(String, Vec<String>)> {
+fn parse_group_members(group: &Reply) -> Option<(u16, Vec<String>)> {
     let Reply::Int(id) = group.field("id")? else {
         return None;
     };
-    let members = group.field("members")?.items().iter().take(MEMBERS_MAX);
+    let members = group.field("members")?.items().iter();
     let address = |member: &Reply| member.as_str().map(String::from);
-    Some((id.to_string(), members.filter_map(address).collect()))
+    Some((
+        u16::try_from(*id).ok()?,
+        members.filter_map(address).collect(),
+    ))
 }
 
 fn unreachable_ids(peers: &Reply) -> Vec<String> {

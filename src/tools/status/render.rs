@@ -1,91 +1,24 @@
-//! Renders a status report as a human-readable table, or as JSON. `docs/command-line.md` specifies the JSON: add
-//! fields, never change one.
+//! Renders a health report as text.
 
-use serde_json::{Value, json};
-
-use super::groups::GroupStatus;
-use super::probe::InfoRecord;
 use crate::base::build_info;
+use crate::base::metrics::format_human_bytes;
+use crate::node::health::{Backup, InfoRecord, Member, Report};
 
-use super::report::{Backup, Health, Member, Report};
-
-const COLUMN_HEADINGS: [&str; 8] = [
-    "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "ZONE", "VERSION", "ID",
+const COLUMN_HEADINGS: [&str; 10] = [
+    "ADDRESS",
+    "ROLE",
+    "STATE",
+    "LAG",
+    "APPLIED",
+    "ZONE",
+    "VERSION",
+    "ID",
+    "MEMORY",
+    "DISK-FREE",
 ];
 
-fn health_label(health: Health) -> &'static str {
-    match health {
-        Health::Healthy => "healthy",
-        Health::Error => "error",
-        Health::Unreachable => "unreachable",
-        Health::Degraded => "degraded",
-        Health::Unavailable => "unavailable",
-    }
-}
-
-pub fn to_json(report: &Report) -> Value {
-    let member = |member: &Member| {
-        json!({
-            "id": member.id,
-            "address": member.address,
-            "role": member.role,
-            "zone": member.zone,
-            "reachable": member.reachable,
-            "lag_entries": member.lag_entries,
-            "applied_index": member.applied_index,
-            "version": member.version,
-            "commit": member.commit,
-        })
-    };
-    let backup = |backup: &Backup| {
-        json!({
-            "last_time": backup.time_s,
-            "last_age_seconds": backup.age_s,
-            "last_bytes": backup.bytes,
-            "failing": backup.is_failing,
-        })
-    };
-    let mut object = json!({
-        "health": health_label(report.health),
-        "problems": report.problems,
-        "notes": report.notes,
-        "cluster_id": report.cluster_id,
-        "term": report.term,
-        "committed_index": report.committed_index,
-        "leader": report.leader,
-        "members": report.members.iter().map(member).collect::<Vec<_>>(),
-        "backup": report.backup.as_ref().map(backup),
-    });
-    if let Some(archive) = &report.archive {
-        object["archive"] = archive.to_json();
-    }
-    if !report.groups.is_empty() {
-        object["groups"] = report.groups.iter().map(group_json).collect();
-    }
-    object
-}
-
-fn group_json(group: &GroupStatus) -> Value {
-    let mut object = to_json(&group.report);
-    let ranges = Vec::from_iter(
-        group
-            .slots
-            .ranges()
-            .map(|range| [range.start, range.last()]),
-    );
-    object["id"] = group.id.into();
-    object["slots"] = json!(ranges.concat());
-    if let Some(line) = group.outgoing_move.as_deref().map(InfoRecord) {
-        let number = |name| line.get(name).parse::<u64>().ok();
-        object["move"] = json!({"id": number("id"), "target": number("target"), "slots": line.get("slots").replace(';', ","), "phase": line.get("phase"), "bytes": number("bytes"), "percent": number("percent"), "remaining_ms": number("remaining_ms")});
-    }
-    object["keys"] = group.keys.into();
-    object["bytes"] = group.bytes.into();
-    object
-}
-
 pub fn to_text(report: &Report) -> String {
-    let mut out = format!("health:  {}\n", health_label(report.health));
+    let mut out = format!("health:  {}\n", report.health().name());
     match report.groups.len() {
         0 => out += &format_members(report),
         count => out += &format!("groups:  {count}\n\n"),
@@ -96,7 +29,7 @@ pub fn to_text(report: &Report) -> String {
         } else {
             group.slots.to_string()
         };
-        let (id, health) = (group.id, health_label(group.report.health));
+        let (id, health) = (group.id, group.report.health().name());
         let (keys, bytes) = (number_or_dash(group.keys), number_or_dash(group.bytes));
         out += &format!("group:   {id} ({health})\n");
         out += &format!("slots:   {slots}, {keys} keys, {bytes} bytes\n");
@@ -112,7 +45,10 @@ pub fn to_text(report: &Report) -> String {
         }
     }
     for problem in &report.problems {
-        out += &format!("problem: {problem}\n");
+        out += &format!(
+            "problem: {}\nnext:    {}\n",
+            problem.message, problem.kind.next_step
+        );
     }
     for note in &report.notes {
         out += &format!("note:    {note}\n");
@@ -129,6 +65,7 @@ fn format_members(report: &Report) -> String {
         number_or_dash(report.term),
         number_or_dash(report.committed_index),
     );
+    let version = number_or_dash(report.cluster_version);
     let (backup, table) = (
         format_backup(report.backup.as_ref()),
         format_table(&report.members),
@@ -137,7 +74,7 @@ fn format_members(report: &Report) -> String {
         format!("archive: {}\n", archive.to_text())
     });
     format!(
-        "leader:  {leader} (term {term}, committed index {committed})\nbackup:  {backup}\n{archive}\n{table}\n"
+        "leader:  {leader} (term {term}, committed index {committed}, cluster version {version})\nbackup:  {backup}\n{archive}\n{table}\n"
     )
 }
 
@@ -168,16 +105,24 @@ fn format_table(members: &[Member]) -> String {
         };
         rows.push([
             member.address.clone(),
-            member.role.clone(),
+            member.role.clone().unwrap_or("-".into()),
             state.into(),
             number_or_dash(member.lag_entries),
-            number_or_dash(member.applied_index),
+            number_or_dash(member.own.applied_index),
             member.zone.clone().unwrap_or("-".into()),
             build_info::version_label(
-                member.version.as_deref().unwrap_or("-"),
-                member.commit.as_deref().unwrap_or_default(),
+                member.own.version.as_deref().unwrap_or("-"),
+                member.own.commit.as_deref().unwrap_or_default(),
             ),
-            member.id.clone(),
+            member.id.clone().unwrap_or("-".into()),
+            member
+                .own
+                .memory_bytes
+                .map_or("-".into(), format_human_bytes),
+            member
+                .own
+                .disk_available_bytes
+                .map_or("-".into(), format_human_bytes),
         ]);
     }
     let mut out = String::new();
@@ -191,4 +136,22 @@ fn format_table(members: &[Member]) -> String {
         out += "\n";
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_member_table_shows_the_git_commit_if_a_member_reports_one() {
+        let mut members = [Member::default(), Member::default()];
+        (members[0].own.version, members[0].own.commit) =
+            (Some("0.2.0".into()), Some("1a2b3c4d".into()));
+        members[1].own.version = Some("0.1.0".into());
+        let text = format_table(&members);
+        assert!(
+            text.contains(" 0.2.0 (1a2b3c4d) ") && text.contains(" 0.1.0  "),
+            "{text}"
+        );
+    }
 }

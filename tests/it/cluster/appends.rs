@@ -33,7 +33,13 @@ pub fn run_client(
         unknown_outcome_numbers: BTreeSet::new(),
         ack_times_us: Vec::new(),
     };
-    let filler = "x".repeat(filler_bytes);
+    let filler = "x".repeat(filler_bytes.max(1));
+    // Without a filler, the transaction keeps to one slot, so that it runs in a partitioned cluster.
+    let tag = if filler_bytes == 0 {
+        format!("{{{}}}", history.list_key)
+    } else {
+        String::new()
+    };
     let mut next = 0;
     while client.connect() {
         std::thread::sleep(pause);
@@ -41,7 +47,7 @@ pub fn run_client(
         let append = [
             "MULTI".to_string(),
             format!("RPUSH {} {next}", history.list_key),
-            format!("SET filler:{number}:{} {filler}", next % 64),
+            format!("SET {tag}filler:{number}:{} {filler}", next % 64),
             "EXEC".to_string(),
         ];
         match client.execute(&append) {

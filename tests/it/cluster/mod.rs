@@ -33,7 +33,7 @@
 //!
 //! Not covered here: power loss (see `failure::crash` and the simulation), and clusters that span machines.
 
-mod appends;
+pub mod appends;
 mod architecture;
 mod blocking;
 mod busy;

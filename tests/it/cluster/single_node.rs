@@ -233,12 +233,13 @@ fn invalid_membership_changes_are_rejected() {
         }
         // The only voter cannot be demoted or removed, and cannot transfer its leadership. It keeps serving.
         let myself = format!("127.0.0.1:{}", server.port());
-        for command in ["RAFT DEMOTE", "RAFT REMOVEPEER", "RAFT TRANSFER"] {
+        for command in ["RAFT DEMOTE", "RAFT REMOVEPEER"] {
             let refused = client.run(&format!("{command} {myself}"));
             assert!(matches!(refused, Value::Error(_)), "{command}: {refused:?}");
         }
         assert!(matches!(client.run("RAFT TRANSFER"), Value::Error(_)));
         assert_eq!(client.run(&format!("RAFT PROMOTE {myself}")), ok());
+        assert_eq!(client.run(&format!("RAFT TRANSFER {myself}")), ok());
         assert_eq!(client.run("RAFT STATE"), bulk("leader"));
         assert_eq!(client.run("SET a 1"), ok());
         assert_eq!(client.run("MULTI"), ok());

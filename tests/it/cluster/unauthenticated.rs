@@ -81,3 +81,20 @@ fn a_member_rejects_unauthenticated_peers_unless_cluster_insecure_is_set() {
     restart_with_setting(&mut cluster, 1, &args);
     cluster.await_writable_voters(2);
 }
+
+#[test]
+fn a_refused_connection_is_not_blamed_on_a_secret_that_is_set() {
+    let Some(mut cluster) = cluster_without_secret() else {
+        return;
+    };
+    cluster.start(
+        1,
+        &["--cluster-secret", "known", "--join", &cluster.address(0)],
+    );
+    expect_logged(
+        &cluster,
+        1,
+        &["still waiting to join", "Connection refused"],
+    );
+    assert!(!cluster.output(1).contains("cluster-secret"));
+}

@@ -6,10 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate::base::limits::VERSION_POLL_MS;
 use quorate::catalog::version::NEWEST;
 
 use super::appends;
 use super::client::WorkloadRun;
+use crate::groups::await_reply;
 use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, integer, ok};
 
 /// The environment variable `catalog::version::OVERRIDE_VAR`, set to one above the newest cluster version.
@@ -62,7 +64,37 @@ fn run_rolling_upgrade(cluster: &mut Cluster) {
     );
     restart_as_version(cluster, 1, true);
     expect_cluster_version(cluster, NEWEST);
+    // One node holds the version back, as the leader or not, so that the last node can still be rolled back.
+    assert_eq!(
+        cluster
+            .connect(0)
+            .run(&format!("CONFIG SET cluster-version-max {NEWEST}")),
+        ok()
+    );
     restart_as_version(cluster, 2, true);
+    for leader in [0, 1] {
+        await_reply(
+            cluster,
+            0,
+            &format!("RAFT TRANSFER {}", cluster.address(leader)),
+            "OK",
+        );
+        std::thread::sleep(Duration::from_millis(3 * VERSION_POLL_MS / 2));
+    }
+    assert!(
+        cluster
+            .connect(0)
+            .run("INFO health")
+            .text()
+            .contains("holds the cluster version")
+    );
+    restart_as_version(cluster, 2, false);
+    expect_cluster_version(cluster, NEWEST);
+    restart_as_version(cluster, 2, true);
+    assert_eq!(
+        cluster.connect(0).run("CONFIG SET cluster-version-max 0"),
+        ok()
+    );
     expect_cluster_version(cluster, NEWEST + 1);
     for node in 0..3 {
         let reply = cluster.connect(node).run(append);
@@ -145,4 +177,27 @@ fn a_cluster_is_upgraded_node_by_node() {
         let output = cluster.output(2);
         (output.contains("still waiting to join") && output.contains(advice)).then_some(())
     });
+}
+
+#[test]
+fn a_single_node_with_cluster_version_max_can_be_rolled_back() {
+    let mut cluster = Cluster::on_loopback(1, 2, &[]);
+    let (old, held) = (
+        Some(("QUORATE_SPEAKS", "2")),
+        &["--cluster-version-max", "2"][..],
+    );
+    for (count, (args, version)) in
+        (1..).zip([(&[][..], old), (held, None), (&[], old), (held, None)])
+    {
+        if cluster.is_running(0) {
+            cluster.stop(0);
+        }
+        cluster.start_with_env_var(0, args, version);
+        assert_eq!(cluster.connect(0).run("INCR starts"), integer(count));
+        assert_eq!(cluster.raft_number(0, "raft_cluster_version"), 2);
+    }
+    let mut client = cluster.connect(0);
+    assert!(error_text(&client.run("COMMANDLOG LEN slow")).contains("cluster-version-max"));
+    assert_eq!(client.run("CONFIG SET cluster-version-max 0"), ok());
+    await_reply(&cluster, 0, "COMMANDLOG LEN slow", ":");
 }

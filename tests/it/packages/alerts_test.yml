@@ -4,6 +4,29 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'quorate_cluster_health{instance="a",health="degraded"}', values: 1x5 0 0}
+      - {series: 'quorate_cluster_health{instance="a",health="unavailable"}', values: 0x5 1 1}
+      - {series: 'quorate_cluster_health{instance="ok",health="healthy"}', values: 1 0x4 1 0}
+      - {series: 'quorate_cluster_health{instance="ok",health="degraded"}', values: 0 1x4 0 0}
+      - {series: 'quorate_cluster_health{instance="ok",health="unavailable"}', values: 0x6 1}
+    alert_rule_test:
+      - alertname: QuorateClusterDegraded
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, health: degraded}
+            exp_annotations: {summary: a reports the cluster as degraded; quorate status shows why}
+      - alertname: QuorateClusterUnavailable
+        eval_time: 5m
+      - alertname: QuorateClusterDegraded
+        eval_time: 7m
+      - alertname: QuorateClusterUnavailable
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, health: unavailable}
+            exp_annotations: {summary: a reports the cluster as unavailable; quorate status shows why}
+
+  - interval: 1m
+    input_series:
       - {series: 'up{job="q",instance="a"}', values: 1 0x20}
       - {series: 'quorate_raft_term{job="q",instance="a"}', values: 3 stale}
       - {series: 'up{job="other",instance="ok"}', values: 0x20}

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use quorate::catalog::version::NEWEST;
 
 use super::release_binary;
 use crate::api::http::{EventStream, HttpClient};
+use crate::cluster::appends;
+use crate::cluster::client::WorkloadRun;
 use crate::groups::{
-    await_groups, await_reply, back_up, expect_exit, kill_and_wipe, recover, restore, split_off,
+    await_groups, await_reply, back_up, expect_exit, kill_and_wipe, recover, restore, run_tool,
+    split_off,
 };
-use crate::kit::{Cluster, eventually, free_port, integer, program};
+use crate::kit::{Cluster, eventually, free_port, integer, ok, program};
 
 /// One key in each group. Nodes 0 to 2 form the first group, and nodes 3 to 5 the second.
 const KEYS: [&str; 2] = ["b", "a"];
@@ -101,4 +106,90 @@ fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_releas
     await_groups(&cluster, 3);
     await_reply(&cluster, 6, "GET a", "2");
     await_reply(&cluster, 3, "GET b", "8");
+}
+
+/// Follows the manual: upgrades all nodes with the version held back, rolls two back, and finishes the upgrade.
+fn upgrade_with_a_rollback(cluster: &mut Cluster, old: &Path) {
+    let new = program();
+    let versions = |cluster: &Cluster| {
+        BTreeSet::from_iter((0..6).map(|node| cluster.raft_number(node, "raft_cluster_version")))
+    };
+    let upgrades = [3, 0, 1, 4, 5, 2].map(|node| (node, new));
+    for (node, binary) in upgrades
+        .into_iter()
+        .chain([(0, old), (4, old), (0, new), (4, new)])
+    {
+        let line = [
+            "member",
+            "can-stop",
+            "--timeout",
+            "60",
+            "--server",
+            &cluster.address(node),
+        ];
+        expect_exit(&run_tool(cluster, new, &line), 0, &[]);
+        cluster.kill(node);
+        cluster.set_program(binary.into());
+        cluster.start(
+            node,
+            if node == 3 {
+                &["--cluster-version-max", "2"]
+            } else {
+                &[]
+            },
+        );
+        await_groups(cluster, 2);
+        eventually("a mixed cluster is healthy", || {
+            let health = cluster.connect(3).run("INFO health").text();
+            health.contains("healthy")
+                && !health.contains("next_step")
+                && run_tool(cluster, new, &["status", &cluster.address(2)])
+                    .status
+                    .success()
+        });
+        std::thread::sleep(Duration::from_millis(
+            2 * quorate::base::limits::VERSION_POLL_MS,
+        ));
+        assert_eq!(versions(cluster).last(), Some(&2));
+    }
+    assert_eq!(
+        cluster.connect(3).run("CONFIG SET cluster-version-max 0"),
+        ok()
+    );
+    eventually("the newest cluster version", || {
+        versions(cluster) == [NEWEST.into()].into()
+    });
+}
+
+#[test]
+#[ignore = "long: builds release d9f6588"]
+fn a_partitioned_upgrade_from_d9f6588_under_load_can_be_held_back_and_keeps_every_write() {
+    let old = release_binary("d9f6588");
+    let mut cluster = Cluster::on_loopback(6, 1, &[]).with_cores(&[1, 2, 1, 2, 1, 1]);
+    cluster.set_program(old.clone());
+    cluster.bootstrap(3);
+    split_off(&mut cluster, 3..6, 8192);
+    let run = &WorkloadRun::start();
+    let histories = std::thread::scope(|scope| {
+        let clients = [0, 1, 2, 3, 4, 5].map(|node| {
+            let endpoint = cluster.endpoint(node);
+            scope.spawn(move || {
+                appends::run_client(endpoint, node, 0, Duration::from_millis(5), run)
+            })
+        });
+        // Stop the clients even if the upgrade panics.
+        let upgraded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            upgrade_with_a_rollback(&mut cluster, &old)
+        }));
+        run.stopping.store(true, Ordering::SeqCst);
+        upgraded.unwrap();
+        clients.map(|client| client.join().unwrap())
+    });
+    for history in histories {
+        eprintln!("{} acknowledged writes", history.acknowledged_count());
+        assert!(history.acknowledged_count() > 0);
+        for node in 0..6 {
+            assert_eq!(history.missing_count(&cluster, node), 0, "on node {node}");
+        }
+    }
 }

@@ -9,6 +9,7 @@ mod large_values;
 mod lifecycle;
 mod protocol;
 mod redaction;
+mod request_latency;
 mod service;
 mod settings;
 mod tls;

@@ -78,6 +78,16 @@ impl Groups {
         self.clean_up_decisions_when_due(now_ms);
     }
 
+    /// On the leader: the groups whose silence keeps slots of this group locked.
+    pub fn silent_lock_holders(&self) -> Vec<u16> {
+        let deciders = &self.transactions.resolver.borrow().reported_deciders;
+        deciders
+            .iter()
+            .copied()
+            .filter(|_| self.is_leader_with_quorum())
+            .collect()
+    }
+
     /// The attempts whose locks have timed out, by decider, and their slots.
     fn find_overdue_locks(&self, now_ms: u64) -> (BTreeMap<u16, Vec<Attempt>>, Option<SlotSet>) {
         let (catalog, mut resolver) = (self.catalog(), self.transactions.resolver.borrow_mut());

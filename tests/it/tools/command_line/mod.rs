@@ -1,7 +1,10 @@
 //! Tests of the `quorate` command line: the choice between the server and a tool (subcommand), help, shell completions,
-//! man pages, `check-config` and `status`.
+//! man pages, and the operator's tools.
 
+mod cert;
 mod check_config;
+mod folders;
+mod member;
 mod status;
 
 use std::fs::{self, File};
@@ -10,7 +13,9 @@ use std::process::{Command, Stdio};
 
 use crate::kit::{Server, program};
 
-const SUBCOMMANDS: [&str; 12] = [
+const SUBCOMMANDS: [&str; 14] = [
+    "member",
+    "cert",
     "status",
     "check-config",
     "import",
@@ -108,6 +113,9 @@ fn usage_errors_print_a_hint_and_exit_with_status_1() {
         ("import f", "exactly one of --to and --dir"),
         ("import f --dir d --match a --match b", "only once"),
         ("verify", "<FILE>"),
+        ("member ad", "'add'"),
+        ("member replace a:1", "wrong number of nodes"),
+        ("member remove a:1 --learner", "does not take --learner"),
         ("verify a b", "too many arguments"),
         ("completions csh", "bash, zsh, fish"),
     ] {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{ToolOutput, quorate_command, run_quorate, run_to_completion};
 use crate::clients::split::await_groups;
+use crate::groups::add_learners;
 use crate::kit::{Certificates, Cluster, Redis, Server, eventually, free_port, ok};
 
 /// The file name of a backup that is dated long before the test.
@@ -37,6 +38,60 @@ fn await_status_report(
     })
 }
 
+/// Waits until `quorate status`, the console's `INFO health` and the metrics of `node` all show this verdict, for these
+/// reasons: each a kind, and the node concerned.
+pub fn await_verdict(
+    cluster: &Cluster,
+    node: usize,
+    health: &str,
+    reasons: &[(&str, Option<usize>)],
+) -> Value {
+    let mut expected = Vec::from_iter(
+        reasons
+            .iter()
+            .map(|(kind, node)| (*kind, node.map(|node| cluster.address(node)))),
+    );
+    expected.sort_by(|one, other| one.1.cmp(&other.1));
+    cluster.poll_until_some(
+        &format!("the verdict is {health}: {expected:?}"),
+        |cluster| {
+            let status = parse_json(&run_status_on_node(cluster, node, "--json"));
+            let console: Value =
+                serde_json::from_str(&cluster.try_run(node, "INFO health")?.text()).unwrap();
+            let metrics = cluster.try_run(node, "INFO prometheus")?.text();
+            let found = Value::from_iter(
+                status["reasons"]
+                    .as_array()?
+                    .iter()
+                    .map(|one| json!([one["kind"], one["member"]])),
+            );
+            let samples = Vec::from_iter(
+                metrics
+                    .lines()
+                    .filter(|line| line.starts_with("quorate_cluster_problems")),
+            );
+            let has_sample = |(kind, member): &(&str, Option<String>)| {
+                let member = format!("member=\"{}\"", member.as_deref().unwrap_or_default());
+                samples
+                    .iter()
+                    .any(|line| line.contains(kind) && line.contains(&member))
+            };
+            let is_in_metrics = metrics
+                .contains(&format!("quorate_cluster_health{{health=\"{health}\"}} 1"))
+                && samples.len() == expected.len()
+                && expected.iter().all(has_sample);
+            let is_in_console = ["health", "reasons"]
+                .iter()
+                .all(|name| console[name] == status[name]);
+            (status["health"] == health
+                && found == json!(expected)
+                && is_in_console
+                && is_in_metrics)
+                .then_some(status)
+        },
+    )
+}
+
 /// The entry for `node` in the report's member list, or `Null` if there is none.
 fn member<'r>(report: &'r Value, cluster: &Cluster, node: usize) -> &'r Value {
     let mut members = report["members"].as_array().unwrap().iter();
@@ -65,6 +120,11 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let (backup, node) = (&report["backup"], &report["members"][0]);
     let expected = json!({
         "health": "healthy", "problems": [], "notes": [], "leader": address,
+        "reasons": [], "node_id": node["id"], "cluster_version": quorate::catalog::version::NEWEST,
+        "events": [{
+            "time_ms": report["events"][0]["time_ms"].as_u64().unwrap(),
+            "member": address, "level": "info", "message": format!("{address} started"),
+        }],
         "cluster_id": report["cluster_id"].as_str().unwrap(),
         "term": report["term"].as_u64().unwrap(),
         "committed_index": report["committed_index"].as_u64().unwrap(),
@@ -74,6 +134,10 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
             "commit": Some(quorate::base::build_info::COMMIT).filter(|commit| !commit.is_empty()),
             "lag_entries": node["lag_entries"].as_u64().unwrap(),
             "applied_index": node["applied_index"].as_u64().unwrap(),
+            "memory_bytes": node["memory_bytes"].as_u64().unwrap(), "memory_limit_bytes": null,
+            "disk_available_bytes": node["disk_available_bytes"].as_u64().unwrap(),
+            "disk_size_bytes": node["disk_size_bytes"].as_u64().unwrap(),
+            "ready": true, "witness": false, "console_url": null, "incoming_checkpoint": null,
         }],
         "backup": {
             "last_time": backup["last_time"].as_u64().unwrap(),
@@ -176,6 +240,11 @@ fn status_fails_if_the_server_is_unreachable_unresponsive_or_redis() {
     let expected = json!({
         "health": "unreachable", "problems": [format!("{address}: no answer within 100ms")], "notes": [],
         "cluster_id": null, "term": null, "committed_index": null, "leader": null, "members": [], "backup": null,
+        "cluster_version": null, "node_id": null, "events": [],
+        "reasons": [{
+            "kind": "no_answer", "health": "unreachable", "group": null, "member": null,
+            "message": format!("{address}: no answer within 100ms"), "next_step": "Start that node, or name another one.",
+        }],
     });
     assert_eq!((outcome.code, parse_json(&outcome)), (2, expected));
     run_quorate(&format!("status {address} --timeout nan")).expect(1, "--timeout");
@@ -211,13 +280,16 @@ fn status_reports_every_raft_group_of_a_sharded_cluster() {
     assert_eq!(text.matches("\nADDRESS ").count(), 2, "{text}");
 
     // The second group first loses its quorum, then its last running member.
-    for (node, members) in second.into_iter().zip([2, 0]) {
+    let mut reasons = vec![("no_quorum", None)];
+    for node in second {
         cluster.kill(node);
-        let report = await_status_report(&cluster, first[0], 4, |_| true);
+        reasons.push(("member_down", Some(node)));
+        assert_eq!(run_status_on_node(&cluster, first[0], "").code, 4);
+        let report = await_verdict(&cluster, first[0], "unavailable", &reasons);
         assert_eq!(report["groups"][0]["health"], "healthy");
         assert_eq!(
-            report["groups"][1]["members"].as_array().unwrap().len(),
-            members
+            member(&report["groups"][1], &cluster, node)["reachable"],
+            false
         );
         assert!(
             report["problems"][0]
@@ -226,4 +298,68 @@ fn status_reports_every_raft_group_of_a_sharded_cluster() {
                 .starts_with("group 8192: ")
         );
     }
+}
+
+#[test]
+fn dead_members_stay_unreachable_after_the_quorum_is_lost() {
+    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    cluster.bootstrap(3);
+    add_learners(&mut cluster, 3..4);
+    await_verdict(&cluster, 3, "healthy", &[]);
+    cluster.kill(2);
+    let report = await_verdict(&cluster, 3, "degraded", &[("member_down", Some(2))]);
+    assert!(
+        report["events"].to_string().contains("leader elected"),
+        "{report}"
+    );
+    let leader = cluster.leader();
+    cluster.kill(leader);
+    for node in [1 - leader, 3] {
+        await_verdict(
+            &cluster,
+            node,
+            "unavailable",
+            &[
+                ("no_quorum", None),
+                ("member_down", Some(leader)),
+                ("member_down", Some(2)),
+            ],
+        );
+        eventually("RAFT PEERS and CLUSTER NODES show two dead members", || {
+            let mut client = cluster.connect(node);
+            let reachable = client
+                .run("RAFT PEERS")
+                .elements()
+                .iter()
+                .map(|peer| peer.elements()[7].int())
+                .sum::<i64>();
+            reachable == 2
+                && client
+                    .run("CLUSTER NODES")
+                    .text()
+                    .matches("disconnected")
+                    .count()
+                    == 2
+        });
+    }
+    assert_eq!(
+        cluster
+            .connect(1 - leader)
+            .run("INFO raft")
+            .text()
+            .matches("reachable=0")
+            .count(),
+        2
+    );
+}
+
+#[test]
+fn a_full_memory_degrades_the_verdict_until_the_limit_is_raised() {
+    let mut cluster = Cluster::on_loopback(1, 3, &[]);
+    cluster.start(0, &[]);
+    let mut client = cluster.connect(0);
+    assert_eq!(client.run("CONFIG SET maxmemory 1"), ok());
+    await_verdict(&cluster, 0, "degraded", &[("memory_full", Some(0))]);
+    assert_eq!(client.run("CONFIG SET maxmemory 0"), ok());
+    await_verdict(&cluster, 0, "healthy", &[]);
 }

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use crate::base::clock::format_utc;
 use crate::base::limits::{ARCHIVE_LAG_INTERVALS_MAX, ARCHIVE_LAG_S_MIN};
 
-use super::probe::ProbedNode;
+use super::problem::{Kind, Problem};
+use super::survey::NodeInfo;
 
 /// A gap is a problem for this long, as in the packaged alerts.
 const RECENT_GAP_S: u64 = 3600;
@@ -22,29 +23,34 @@ pub struct Archive {
 
 impl Archive {
     /// The report of the node that knows of the most progress; `None` if none has `archive-dir`.
-    pub fn from_nodes(nodes: &[&ProbedNode]) -> Option<Archive> {
+    pub fn from_nodes(nodes: &[&NodeInfo]) -> Option<Archive> {
         let node = nodes
             .iter()
-            .max_by_key(|node| node.info_number("archive_last_time"))?;
+            .max_by_key(|node| node.number("archive_last_time"))?;
         Some(Archive {
-            lag_s: node.info_number("archive_lag_seconds")?,
+            lag_s: node.number("archive_lag_seconds")?,
             lag_s_max: ARCHIVE_LAG_S_MIN
-                + ARCHIVE_LAG_INTERVALS_MAX * node.info_number("archive_interval_seconds")?,
-            last_index: node.info_number("archive_last_index")?,
-            has_base: node.info_number("archive_last_base_time")? > 0,
-            gap_count: node.info_number("archive_gaps")?,
-            last_gap_s: node.info_number("archive_last_gap_time")?,
-            now_s: node.info_number("server_time_usec")? / 1_000_000,
+                + ARCHIVE_LAG_INTERVALS_MAX * node.number("archive_interval_seconds")?,
+            last_index: node.number("archive_last_index")?,
+            has_base: node.number("archive_last_base_time")? > 0,
+            gap_count: node.number("archive_gaps")?,
+            last_gap_s: node.number("archive_last_gap_time")?,
+            now_s: node.number("server_time_usec")? / 1_000_000,
         })
     }
 
-    pub fn problems(&self) -> Vec<String> {
-        let lag = (self.lag_s > self.lag_s_max)
-            .then(|| format!("the archive is {} s behind", self.lag_s));
+    pub fn problems(&self) -> Vec<Problem> {
+        let lag = (self.lag_s > self.lag_s_max).then(|| {
+            Problem::new(
+                Kind::ARCHIVE_LAGS,
+                format!("the archive is {} s behind", self.lag_s),
+            )
+        });
         let gap = (self.now_s.abs_diff(self.last_gap_s) < RECENT_GAP_S).then(|| {
-            format!(
-                "the archive resumed after a gap at {}: see `quorate log`",
-                format_utc(self.last_gap_s * 1000)
+            let time = format_utc(self.last_gap_s * 1000);
+            Problem::new(
+                Kind::ARCHIVE_GAP,
+                format!("the archive resumed after a gap at {time}"),
             )
         });
         lag.into_iter().chain(gap).collect()

@@ -1,0 +1,36 @@
+//! The cluster's health: the one verdict that `quorate status`, the console and the metrics show.
+//!
+//! A [`Survey`] holds the `INFO` fields of all nodes. It starts from one node, the *seed*, which asks the others over
+//! the peer port (`collector.rs`). A tool adds the nodes that only it can reach. A [`Report`] is a pure function of a
+//! survey.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `survey` | the nodes' fields, and which nodes remain to be asked |
+//! | `report`, `member`, `archive` | evaluate one Raft group |
+//! | `groups` | adds the problems that span groups |
+//! | `problem` | the kinds of problems, each with its next step |
+//! | `json` | renders a report |
+//!
+//! Invariants
+//! - A cluster is as healthy as its worst problem, and healthy without one.
+//! - Any field may be missing, because a node may run an earlier release.
+//!
+//! Not done here: background polling. An unobserved cluster sends no extra messages.
+
+mod archive;
+mod collector;
+mod groups;
+mod json;
+mod member;
+mod problem;
+mod report;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use collector::SurveyCollector;
+pub use member::Member;
+pub use problem::Health;
+pub use report::{Backup, Report};
+pub use survey::{InfoRecord, NOT_JOINED_MESSAGE, NodeInfo, ProbeError, Survey, client_address};
