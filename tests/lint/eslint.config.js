@@ -3,6 +3,6 @@ const globals = require('globals');
 
 module.exports = [
   js.configs.recommended,
-  { files: ['src/**/*.js'], languageOptions: { globals: globals.browser } },
+  { files: ['src/**/*.js'], languageOptions: { sourceType: 'script', globals: globals.browser } },
   { ignores: ['src/**'], languageOptions: { globals: globals.node } },
 ];

@@ -50,6 +50,7 @@ const left = (ms) => (ms == null ? '' : ms < 0 ? 'never' : `in ${duration(Math.c
 
 views.keys = {
   title: 'Keys',
+  needs: 'SCAN',
   show() {
     this.pattern = h('input', { 'aria-label': 'Pattern', placeholder: 'Pattern, e.g. user:*', value: this.pattern?.value ?? '' });
     this.db = h('select', { 'aria-label': 'Database' }, Array.from({ length: 16 }, (_, db) => h('option', { value: db }, `Database ${db}`)));
@@ -99,9 +100,8 @@ views.keys = {
         const known = await this.about(part, db);
         list.append(...part.map((key, at) => this.row(key, db, ...known[at])));
       }
-      trouble();
     } catch (error) {
-      trouble(error.message);
+      showError(error);
     }
     this.more.hidden = this.cursor === '0';
     this.more.disabled = false;
@@ -134,7 +134,7 @@ views.keys = {
       this.value.replaceChildren(h('h2', { class: 'mono' }, plain(key)), facts(shown.filter(([, value]) => value)), content);
       await this.part(content, types[type ?? 'string'], read, 0);
     } catch (error) {
-      trouble(error.message);
+      showError(error);
     }
   },
   async part(content, type, read, from) {

@@ -4,20 +4,22 @@ const SAMPLES = 150;
 const samples = [];
 
 async function sample() {
-  const sections = ['stats', 'commandstats', 'memory', 'server', 'raft'].map((name) => ['INFO', name]);
-  const [stats, calls, memory, server, raft, latencies] = await askAll([...sections, ['LATENCY', 'HISTOGRAM']]);
+  const commands = [['INFO', 'stats'], ['INFO', 'commandstats'], ['INFO', 'memory'], ['INFO', 'server', 'raft', 'cluster', 'node']];
+  if (isAllowed('LATENCY HISTOGRAM')) commands.push(['LATENCY', 'HISTOGRAM']);
+  const [stats, calls, memory, info, latencies = {}] = await askAll(commands, AbortSignal.timeout(POLL_TIMEOUT_MS));
+  const node = fields(info);
   const named = Object.entries(fields(calls)).map(([name, value]) => [name.slice('cmdstat_'.length), pairs(value)]);
   samples.push({
     at: performance.now() / 1000,
     stats: fields(stats),
     calls: Object.fromEntries(named),
     latencies,
+    node,
     memory: fields(memory),
   });
   if (samples.length > SAMPLES) samples.shift();
-  const node = { ...fields(server), ...fields(raft) };
   const commit = node.quorate_commit ? ` (${node.quorate_commit})` : '';
-  document.getElementById('node').textContent = `${node.raft_role}, version ${node.quorate_version}${commit}, up ${duration(node.uptime_in_seconds)}`;
+  document.getElementById('node').textContent = `This node: ${node.raft_role}, version ${node.quorate_version}${commit}, up ${duration(node.uptime_in_seconds)}`;
 }
 
 /// What `value` makes of each sample and the one before it, as points of a plot.
@@ -29,23 +31,31 @@ function steps(value) {
 
 const rate = (read) => steps((now, before) => Math.max(0, read(now) - read(before)) / (now.at - before.at));
 
-/// The time that 99 of 100 calls between two samples took less than, in microseconds.
-function slowest(name, now, before) {
-  const old = new Map(before.latencies[name]?.histogram_usec ?? []);
+/// Readers of a sample's cumulative histograms, as `[[bound in microseconds, count], ..]`.
+const executionTimes = (name) => (one) => one.latencies[name]?.histogram_usec ?? [];
+const requestTimes = (kind) => (one) => (one.node[`request_histogram_usec_${kind}`] ?? '').split(',').filter(Boolean).map((pair) => pair.split('=').map(Number));
+
+/// A quantile of what a histogram has gained between two samples, in microseconds.
+function quantile(fraction, now, before) {
+  const old = new Map(before);
   let [seen, below] = [0, 0];
-  const buckets = (now.latencies[name]?.histogram_usec ?? []).map(([bound, total]) => {
+  const buckets = now.map(([bound, total]) => {
     seen = Math.max(seen, old.get(bound) ?? 0);
     return [bound, total - seen];
   });
   const all = buckets.at(-1)?.[1] ?? 0;
   if (all <= 0) return NaN;
   for (const [bound, total] of buckets) {
-    const share = (0.99 * all - below) / (total - below);
-    if (total >= 0.99 * all) return (bound / 2) * 2 ** share;
+    const share = (fraction * all - below) / (total - below);
+    if (total >= fraction * all) return (bound / 2) * 2 ** share;
     below = total;
   }
   return NaN;
 }
+
+const quantiles = (fraction, read) => steps((now, before) => quantile(fraction, read(now), read(before)));
+
+const latencyPlot = (title, kind) => plot(title, [50, 99].map((percent) => ({ name: `p${percent}`, points: quantiles(percent / 100, requestTimes(kind)) })), time);
 
 /// The commands that were called most in the time that is shown.
 function busiest() {
@@ -57,18 +67,23 @@ function busiest() {
 
 views.load = {
   title: 'Load',
+  needs: 'INFO',
   show() {
     this.plots = h('div', { class: 'plots' });
-    this.stages = h('div');
-    return [this.plots, h('h2', null, 'Write latency by stage'), this.stages];
+    this.stages = h('section');
+    this.latencies = h('div');
+    const note = 'Latency is what the clients of this node wait for: from request to reply, including the disk and the quorum.';
+    return [h('p', { class: 'quiet' }, note), this.plots, h('h2', null, 'Latency since startup'), this.latencies, this.stages];
   },
   async refresh() {
     if (!samples.length) await sample();
     const names = busiest();
     const by = (value) => names.map((name) => ({ name, points: value(name) }));
-    this.plots.replaceChildren(
+    patch(this.plots,
+      latencyPlot('Write latency', 'write'),
+      latencyPlot('Read latency', 'read'),
       plot('Commands per second', by((name) => rate((one) => Number(one.calls[name]?.calls ?? 0))), count),
-      plot('Command latency, p99', by((name) => steps((now, before) => slowest(name, now, before))), time),
+      isAllowed('LATENCY HISTOGRAM') ? plot('Execution time without waiting, p99', by((name) => quantiles(0.99, executionTimes(name))), time) : null,
       plot('Traffic per second', [
         { name: 'received', points: rate((one) => Number(one.stats.total_net_input_bytes)) },
         { name: 'sent', points: rate((one) => Number(one.stats.total_net_output_bytes)) },
@@ -78,17 +93,24 @@ views.load = {
         { name: 'misses', points: rate((one) => Number(one.stats.keyspace_misses)) },
       ], count),
     );
-    const stages = Object.entries(await ask('LATENCY', 'STAGES'));
+    const percentiles = ['p50', 'p99', 'p99.9'];
+    patch(this.latencies, table(['Request', ...percentiles.map((name) => `#${name}`)], ['write', 'read'].map((kind) => {
+      const values = pairs(samples.at(-1).node[`request_latency_usec_${kind}`] ?? '');
+      return [kind, ...percentiles.map((name) => (values[name] > 0 ? time(values[name]) : '-'))];
+    })));
+    if (!isAllowed('LATENCY STAGES')) return;
+    const stages = Object.entries(await askWithTimeout('LATENCY', 'STAGES'));
     const order = ['queue', 'append', 'sync', 'commit', 'apply', 'reply'];
     stages.sort(([one], [other]) => order.indexOf(one) - order.indexOf(other));
     const ns = (value) => time(value / 1000);
     const rows = stages.map(([name, one]) => [name, count(one.count), ns(one.mean_ns), ns(one.p50_ns), ns(one.p99_ns), ns(one.max_ns)]);
-    this.stages.replaceChildren(table(['Stage', '#Batches', '#Mean', '#p50', '#p99', '#Max'], rows));
+    patch(this.stages, h('h2', null, 'Write latency by stage'), table(['Stage', '#Batches', '#Mean', '#p50', '#p99', '#Max'], rows));
   },
 };
 
 views.memory = {
   title: 'Memory',
+  needs: 'INFO',
   show() {
     this.facts = h('div');
     this.plots = h('div', { class: 'plots' });
@@ -97,8 +119,8 @@ views.memory = {
   },
   async refresh() {
     if (!samples.length) await sample();
-    const [{ memory }, keyspace] = [samples.at(-1), fields(await ask('INFO', 'keyspace'))];
-    this.facts.replaceChildren(facts([
+    const [{ memory }, keyspace] = [samples.at(-1), fields(await askWithTimeout('INFO', 'keyspace'))];
+    patch(this.facts, facts([
       ['Used', bytes(memory.used_memory)],
       ['Limit', memory.maxmemory === '0' ? 'none' : bytes(memory.maxmemory)],
       ['Eviction policy', memory.maxmemory_policy],
@@ -106,7 +128,7 @@ views.memory = {
       ['System memory', bytes(memory.total_system_memory)],
     ]));
     const level = (name, field) => ({ name, points: steps((now) => Number(now.memory[field])) });
-    this.plots.replaceChildren(
+    patch(this.plots,
       plot('Memory', [level('RSS', 'used_memory_rss'), level('used', 'used_memory'), level('dataset', 'used_memory_dataset')], bytes),
       plot('Expired and evicted keys per second', [
         { name: 'expired', points: rate((one) => Number(one.stats.expired_keys)) },
@@ -114,6 +136,6 @@ views.memory = {
       ], count),
     );
     const rows = Object.entries(keyspace).map(([name, value]) => [name, count(pairs(value).keys), count(pairs(value).expires)]);
-    this.databases.replaceChildren(table(['Database', '#Keys', '#With TTL'], rows));
+    patch(this.databases, table(['Database', '#Keys', '#With TTL'], rows));
   },
 };

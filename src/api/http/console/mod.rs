@@ -13,6 +13,11 @@ const STYLE: &str = include_str!("style.css");
 
 const SCRIPT: &str = concat!(
     include_str!("page.js"),
+    include_str!("patch.js"),
+    include_str!("errors.js"),
+    include_str!("health.js"),
+    include_str!("actions.js"),
+    include_str!("nodes.js"),
     include_str!("plot.js"),
     include_str!("cluster.js"),
     include_str!("load.js"),
@@ -20,6 +25,23 @@ const SCRIPT: &str = concat!(
     include_str!("keys.js"),
     include_str!("line.js"),
 );
+
+/// The commands behind the console's buttons and views, with sample arguments. The page offers only those that its user
+/// may run.
+const ACTIONS: [&str; 12] = [
+    "RAFT ADDPEER _",
+    "RAFT PROMOTE _",
+    "RAFT REMOVEPEER _",
+    "RAFT TRANSFER _",
+    "RAFT DIGEST",
+    "BGSAVE",
+    "INFO",
+    "LATENCY HISTOGRAM",
+    "LATENCY STAGES",
+    "SLOWLOG GET",
+    "CLIENT LIST",
+    "SCAN _",
+];
 
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let page = include_str!("page.html").replacen("STYLE", STYLE, 1);
@@ -35,6 +57,20 @@ pub async fn serve_console(request: ApiRequest<'_>) -> HttpResult {
     // The nonce lets only the page's own scripts run, whatever a displayed value contains.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let page = PAGE.replace("nonce=\"NONCE\"", &format!("nonce=\"{nonce}\""));
+    let mut allowed = Vec::new();
+    for action in ACTIONS {
+        if session
+            .may_run(&Vec::from_iter(action.split(' ').map(str::as_bytes)))
+            .await
+        {
+            allowed.push(action.trim_end_matches(" _"));
+        }
+    }
+    let page = page.replacen(
+        "<body>",
+        &format!("<body data-allowed=\"{}\">", allowed.join(",")),
+        1,
+    );
     let mut response = ok_response("text/html; charset=utf-8", page.into_bytes());
     let policy = format!(
         "default-src 'none'; connect-src 'self'; img-src data:; script-src 'nonce-{nonce}'; \

@@ -13,7 +13,8 @@ function h(name, attributes, ...content) {
 }
 
 /// Sends commands as `POST /v1/command` takes them.
-const post = (commands, query = '') => call(`/v1/command${query}`, {
+const post = (commands, query = '', signal = null) => call(`/v1/command${query}`, {
+  signal,
   method: 'POST',
   headers: { 'Content-Type': 'application/json' },
   body: JSON.stringify(commands),
@@ -25,10 +26,12 @@ const parseExactly = (text) => JSON.parse(text, (_, value, context = undefined) 
 
 /// What the API answers; its error is thrown.
 async function call(path, options) {
-  const response = await fetch(path, options).catch(() => {
+  const fail = () => {
     throw new Error('The node is not responding.');
-  });
-  const body = parseExactly(await response.text());
+  };
+  // Unlike the page's URL, its origin never has credentials, which `fetch` rejects.
+  const response = await fetch(location.origin + path, options).catch(fail);
+  const body = parseExactly(await response.text().catch(fail));
   if (!response.ok) throw new Error(body.error);
   return body;
 }
@@ -36,9 +39,17 @@ async function call(path, options) {
 /// The reply to one command; its error is thrown.
 const ask = async (...words) => (await post(words)).result;
 
+/// About twice as long as `INFO health` takes when other nodes hang.
+const POLL_TIMEOUT_MS = 5000;
+
+const askWithTimeout = async (...words) => (await post(words, '', AbortSignal.timeout(POLL_TIMEOUT_MS))).result;
+
+/// Whether the user's ACL allows one of the commands that `ACTIONS` in mod.rs lists.
+const isAllowed = (command) => document.body.dataset.allowed.split(',').includes(command);
+
 /// The replies to several; the first error is thrown.
-async function askAll(commands) {
-  const replies = await post(commands);
+async function askAll(commands, signal) {
+  const replies = await post(commands, '', signal);
   const failed = replies.find((reply) => reply.error);
   if (failed) throw new Error(failed.error);
   return replies.map((reply) => reply.result);
@@ -83,13 +94,13 @@ function duration(seconds) {
   return `${Math.floor(seconds / size)} ${name}`;
 }
 
-/// A table: the names of its columns (`#` before one of numbers), and rows of cells.
-function table(columns, rows) {
+/// A table: the names of its columns (`#` before one of numbers), rows of cells, and the rows' keys for `patch`.
+function table(columns, rows, keys = []) {
   const names = columns.map((name) => name.replace('#', ''));
   const kind = (at) => (columns[at].startsWith('#') ? 'number' : null);
   const head = names.map((name, at) => h('th', { scope: 'col', class: kind(at) }, name));
   const cell = (value, at) => (value instanceof Node && value.nodeName === 'TD' ? value : h('td', { class: kind(at) }, value));
-  const body = rows.map((row) => h('tr', null, row.map(cell)));
+  const body = rows.map((row, at) => h('tr', { 'data-key': keys[at] }, row.map(cell)));
   if (!rows.length) body.push(h('tr', null, h('td', { colspan: columns.length, class: 'quiet' }, 'None.')));
   return h('div', { class: 'scroll' }, h('table', null, h('thead', null, h('tr', null, head)), h('tbody', null, body)));
 }
@@ -106,30 +117,17 @@ function confirmed(question, yes) {
   return new Promise((done) => dialog.addEventListener('close', () => done(dialog.returnValue === 'yes'), { once: true }));
 }
 
-function trouble(text) {
-  const place = document.getElementById('trouble');
-  place.hidden = !text;
-  place.textContent = text ?? '';
-}
-
 /// The views by their names. Each makes its elements once in `show`, and `refresh` brings them up to date.
+/// `draw` is called when the health report changes. A view is offered if the user may run the command that it `needs`.
 const views = {};
 let present = null;
 
-async function refresh() {
-  const view = present;
-  if (!view?.refresh || document.hidden) return;
-  try {
-    await view.refresh();
-    if (view === present) trouble();
-  } catch (error) {
-    trouble(error.message);
-  }
-}
+const refresh = () => present.poll();
+const redraw = () => present.draw?.();
 
 function route() {
   const name = location.hash.slice(1);
-  if (name === 'content') return;
+  if (name === 'content' && present) return;
   const view = views[name] ?? views.cluster;
   for (const link of document.querySelectorAll('#views a')) {
     const is = views[link.hash.slice(1)] === view;
@@ -142,12 +140,17 @@ function route() {
 }
 
 function begin() {
+  for (const [name, view] of Object.entries(views)) {
+    if (view.needs && !isAllowed(view.needs)) delete views[name];
+    view.poll = poller(async () => view.refresh?.());
+  }
   const links = Object.entries(views).map(([name, view]) => h('a', { href: `#${name}` }, view.title));
   document.getElementById('views').append(...links);
   addEventListener('hashchange', route);
   route();
-  const look = () => document.hidden || sample().catch(() => {});
-  look();
-  setInterval(look, 2000);
+  for (const poll of isAllowed('INFO') ? [pollHealth, poller(sample)] : [pollHealth]) {
+    poll();
+    setInterval(poll, 2000);
+  }
   setInterval(refresh, 2000);
 }

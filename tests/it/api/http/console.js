@@ -8,7 +8,7 @@ const [address, pictures] = process.argv.slice(2);
 
 /// Each view with what it has to show of the data that the test wrote.
 const VIEWS = {
-  Cluster: ['Members', 'leader', 'accepted'],
+  Cluster: ['Healthy', 'leader', '1 of 1'],
   Load: ['Commands per second', 'Write latency by stage', 'sync'],
   Memory: ['Limit', 'db0'],
   'Slow log': ['debug'],
@@ -48,6 +48,7 @@ async function main() {
     for (const [name, texts] of Object.entries(VIEWS)) {
       await page.getByRole('link', { name, exact: true }).click();
       for (const text of texts) await see(page, text);
+      await page.locator('header').getByText('Healthy').waitFor();
       const spills = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
       assert(!spills, `${name} is wider than ${width}`);
       if (pictures) await page.screenshot({ path: `${pictures}/${name.replace(' ', '-')}-${width}.png`, fullPage: true });
@@ -83,16 +84,7 @@ async function main() {
   await page.keyboard.press('Enter');
   await see(page, '(number) 9007199254740993');
 
-  // Actions ask first.
-  await page.getByRole('link', { name: 'Cluster' }).click();
-  await page.getByLabel('Address of a running node').fill('nowhere');
-  await page.getByRole('button', { name: 'Add this node' }).click();
-  await page.getByRole('button', { name: 'Cancel' }).click();
-  assert(await page.locator('#trouble').isHidden());
-  await page.getByRole('button', { name: 'Add this node' }).click();
-  await page.getByRole('button', { name: 'Add', exact: true }).click();
-  await page.getByRole('alert').getByText('nowhere').waitFor();
-  assert.deepEqual(troubles.filter((text) => !text.includes('400')), []);
+  assert.deepEqual(troubles, []);
   await browser.close();
 }
 

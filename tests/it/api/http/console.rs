@@ -1,10 +1,10 @@
-//! The web console. The browser test needs Debian's Chromium, which `scripts/install --long` installs.
+//! The web console. The browser tests need Debian's Chromium, which `scripts/install --long` installs.
 
 use std::path::Path;
 
 use super::start_http_server;
 use crate::clients::run_program;
-use crate::kit::ok;
+use crate::kit::{free_port, ok, program};
 
 #[test]
 #[ignore = "for --long: it needs a browser"]
@@ -33,6 +33,58 @@ fn every_console_view_opens_in_chromium() {
     ];
     args.extend(screenshot_dir);
     run_program(Path::new("node"), &args, None);
+}
+
+/// Runs a scenario of `console_scenarios.js`, which starts up to `nodes` nodes.
+fn run_scenario(name: &str, nodes: usize) {
+    let script =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/api/http/console_scenarios.js");
+    let directory = tempfile::tempdir().unwrap();
+    let mut args = vec![
+        script.display().to_string(),
+        name.to_string(),
+        program().display().to_string(),
+        directory.path().display().to_string(),
+    ];
+    // A client, a peer and an HTTP port for each node.
+    args.extend((0..3 * nodes).map(|_| free_port().to_string()));
+    run_program(Path::new("node"), &args, None);
+}
+
+#[test]
+#[ignore = "for --long: it needs a browser"]
+fn the_console_shows_a_healthy_cluster_and_keeps_errors_and_focus() {
+    run_scenario("healthy", 3);
+}
+
+#[test]
+#[ignore = "for --long: it needs a browser"]
+fn the_console_shows_a_dead_member_a_lost_quorum_and_its_own_hung_node() {
+    run_scenario("failures", 3);
+}
+
+#[test]
+#[ignore = "for --long: it needs a browser"]
+fn the_console_offers_actions_by_role() {
+    run_scenario("roles", 4);
+}
+
+#[test]
+#[ignore = "for --long: it needs a browser"]
+fn the_console_shows_failures_in_another_group() {
+    run_scenario("partitioned", 6);
+}
+
+#[test]
+#[ignore = "for --long: it needs a browser"]
+fn the_console_follows_the_acl_over_https() {
+    run_scenario("secured", 3);
+}
+
+#[test]
+#[ignore = "for --long: it needs a browser"]
+fn the_console_shows_a_write_latency_that_includes_the_sync() {
+    run_scenario("latency", 1);
 }
 
 #[test]
