@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use futures::channel::oneshot;
 use futures::future::{LocalBoxFuture, join_all};
 
 use crate::base::address::NodeAddress;
@@ -106,7 +107,7 @@ impl Groups {
                 rt::sleep(Duration::from_millis(backoff_ms)).await;
                 let group = id & !PAUSED_QUEUE;
                 if group != groups.group().id() {
-                    groups.poll_group(group, true).await;
+                    groups.look_up_leader(group).await;
                 } else if group != id
                     && !groups.group().is_leader()
                     && let Some((_, leader)) = groups.leader_of(group)
@@ -117,6 +118,17 @@ impl Groups {
                 groups.rpc().sequencer.parker().notify();
             });
         }
+    }
+
+    /// Polls another group, but waits only briefly, since the node that is asked may be silent. A later response still
+    /// updates the map.
+    async fn look_up_leader(self: &Rc<Self>, group: u16) {
+        let (groups, (done, polled)) = (self.clone(), oneshot::channel::<()>());
+        rt::spawn(async move {
+            groups.poll_group(group, true).await;
+            drop(done);
+        });
+        net::with_timeout(Duration::from_millis(SETTLE_POLL_MS_MAX), polled).await;
     }
 
     pub(super) fn expire_calls(&self) {
