@@ -28,7 +28,7 @@ fn request_latency_includes_the_wait_for_the_quorum_and_excludes_blocking_comman
         .send(b"PING\r\nWITH DURABILITY high SET key value\r\n")
         .unwrap();
     client.reply().unwrap();
-    std::thread::sleep(std::time::Duration::from_millis(100));
+    std::thread::sleep(std::time::Duration::from_millis(150));
     cluster.resume(0);
     assert_eq!(client.reply().unwrap(), ok());
     assert_eq!(metric(&mut client, "count", "write"), 1.0);

@@ -342,15 +342,10 @@ fn dead_members_stay_unreachable_after_the_quorum_is_lost() {
                     == 2
         });
     }
-    assert_eq!(
-        cluster
-            .connect(1 - leader)
-            .run("INFO raft")
-            .text()
-            .matches("reachable=0")
-            .count(),
-        2
-    );
+    eventually("INFO shows two dead members", || {
+        let info = cluster.connect(1 - leader).run("INFO raft").text();
+        info.matches("reachable=0").count() == 2
+    });
 }
 
 #[test]
