@@ -7,6 +7,7 @@ import socket
 import statistics
 import tempfile
 import time
+from collections import deque
 from pathlib import Path
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
@@ -16,6 +17,8 @@ SYNC_BYTES = 4096
 OUTGOING_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
 # Above the ports that the tests of quorate take (`tests/it/kit/port.rs`).
 PORTS_FROM = 30_000
+# The ports that were returned last, which their servers may not have bound yet.
+RECENT_PORTS: deque[int] = deque(maxlen=100)
 
 
 def busy_and_steal_seconds():
@@ -78,8 +81,10 @@ def free_ports(count):
     outgoing connections, so that none is lost to one before its server binds it."""
     outgoing_from = int(OUTGOING_PORTS.read_text().split()[0])
     ports = range(PORTS_FROM, max(outgoing_from, PORTS_FROM + 1000))
-    free = filter(is_free, random.sample(ports, len(ports)))
-    return [next(free) for _ in range(count)]
+    free = (port for port in random.sample(ports, len(ports)) if port not in RECENT_PORTS and is_free(port))
+    chosen = [next(free) for _ in range(count)]
+    RECENT_PORTS.extend(chosen)
+    return chosen
 
 
 def is_free(port):

@@ -178,6 +178,7 @@ class Ports(unittest.TestCase):
 
     def test_one_is_free_until_somebody_listens_and_looking_takes_it_from_nobody(self):
         port, another = machine.free_ports(2)
+        machine.RECENT_PORTS.clear()
         with socket.socket() as server:
             server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             server.bind(("127.0.0.1", port))
@@ -186,6 +187,10 @@ class Ports(unittest.TestCase):
             self.assertFalse(machine.is_free(port))
             with mock.patch.object(machine.random, "sample", lambda *_all: [port, another]):
                 self.assertEqual(machine.free_port(), another)
+
+    def test_a_port_is_not_returned_again_before_its_server_binds_it(self):
+        with mock.patch.object(machine.random, "sample", lambda ports, _count: ports):
+            self.assertNotEqual(machine.free_port(), machine.free_port())
 
     def test_a_node_on_its_own_has_a_peer_port_that_is_not_its_port(self):
         with mock.patch.object(machine, "free_ports", lambda _count: [30_001, 30_002]):
