@@ -1,7 +1,7 @@
 """Measures every published figure on one commit, and writes the tables and the plot into the documentation.
 
 The output of each benchmark is kept in perf/results/COMMIT, so an interrupted run continues where it stopped. The
-documents change only once all outputs exist. It takes about 80 minutes, on an otherwise idle machine.
+documents change only once all outputs exist. It takes two to three hours, on an otherwise idle machine.
 """
 
 import argparse
