@@ -44,6 +44,10 @@ fn clients_connect_with_mutual_tls() {
         for pipeline in ["1", "16"] {
             let more = [
                 "-q",
+                // It opens all connections at once, and then busy-waits for one handshake after another. On a saturated
+                // machine, the last of its default 50 would reach the server's handshake timeout.
+                "-c",
+                "4",
                 "-n",
                 "320",
                 "-P",
