@@ -66,6 +66,9 @@ impl Group {
     }
 
     async fn transfer_to(&self, to: u64) -> Result<Member, MembershipChangeError> {
+        // After an outage of the successor, the backoff can delay replication for longer than the wait below.
+        let reset = self.raft.core().trigger().reset_backoff([to]).await;
+        reset.map_err(|fatal| self.map_fatal(&fatal))?;
         // openraft sends the request only once, and a successor that lacks an entry ignores it.
         let complete = |current: &RaftMetrics<TypeConfig>| {
             let has = matched_log_id(current, to).map(|at| at.index);
@@ -208,6 +211,10 @@ impl Group {
                     );
                 }
                 Ok(Err(MembershipChangeError::Unavailable(Unavailable::Busy(_)))) => {}
+                // If a witness has entries that the successor lacks, no node can be elected once this one has stopped.
+                Ok(Err(MembershipChangeError::Timeout(reason))) => {
+                    tracing::info!("retrying the leadership transfer: {reason}");
+                }
                 Ok(Err(reason)) => {
                     return tracing::info!("shutting down without a leadership transfer: {reason}");
                 }

@@ -94,6 +94,27 @@ fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
 }
 
 #[test]
+fn a_stopping_leader_waits_for_a_follower_that_lags_behind_the_witness() {
+    Glommio::run(async {
+        let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
+        let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
+        cluster.lan.isolate(follower.id);
+        propose(leader, 0..5).await;
+        // The replication backoff reaches its maximum.
+        Glommio::sleep(3 * LEASE).await;
+        let leader = cluster.wait_for_leader(|id| id != follower.id).await;
+        propose(leader, 5..10).await;
+        cluster.lan.heal(follower.id);
+        leader.group.prepare_shutdown().await;
+        cluster.lan.isolate(leader.id);
+        propose(cluster.wait_for_leader(|id| id != leader.id).await, 10..15).await;
+        cluster.lan.heal(leader.id);
+        wait_converged(&cluster, 15).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_leadership_transfer_fails_when_the_old_leader_is_re_elected() {
     Glommio::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
