@@ -180,6 +180,7 @@ impl Disaster {
             requests: history.request_counts.get(),
             digest: String::new(),
             highest_term: 0,
+            longest_wait_ms: 0,
             completed_scenarios: 1,
             completed_splits: 2,
             aborted_splits: 0,

@@ -19,6 +19,7 @@ use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::moving::MoveCounts;
 use crate::nemesis::{self, Fault};
+use crate::pipelines;
 use crate::record::{History, RequestCounts};
 use crate::splitting::{SplitDriver, SplitFault};
 use crate::workload::Worker;
@@ -56,6 +57,8 @@ pub struct RunStats {
     /// The digest of the final dataset.
     pub digest: String,
     pub highest_term: u64,
+    /// The longest time from sending a pipeline to one of its replies.
+    pub longest_wait_ms: u64,
     /// The number of scripted scenarios that ran to completion.
     pub completed_scenarios: u64,
     pub completed_splits: usize,
@@ -279,6 +282,7 @@ and: {other}"
                 .map(|one| display_term(one.state().term))
                 .max()
                 .unwrap_or(0),
+            longest_wait_ms: pipelines::longest_wait_ms(&history.pipelined_ops.borrow()),
             completed_scenarios: scenarios.iter().sum(),
             completed_splits: cluster.entry_tracker.splits.completed_splits().len(),
             aborted_splits: cluster

@@ -75,11 +75,14 @@ fn plan_with_one_split(seed: u64, split_faults: &[SplitFault]) -> Plan {
 
 /// Without faults, no request fails during a split, except that blocking commands get `MOVED`.
 #[test]
-fn no_request_has_an_unknown_outcome_during_a_fault_free_split() {
-    for seed in 0..3 {
-        let outcome = plan_with_one_split(seed, &[]).run().unwrap();
-        assert_eq!(outcome.requests.uncertain, 0, "seed {seed}: {outcome:?}");
-    }
+fn no_request_stalls_or_has_an_unknown_outcome_during_a_fault_free_split() {
+    let plan = |seed| plan_with_one_split(seed, &[]);
+    run_seeds_in_parallel(0..seed_count(20), u64::MAX, plan, |outcome| {
+        match outcome.requests.uncertain == 0 && (1..900).contains(&outcome.longest_wait_ms) {
+            true => Ok(outcome),
+            false => Err(format!("{outcome:?}")),
+        }
+    });
 }
 
 /// Asserts that with `bug`, some seed fails with a message that contains `symptom`, even though acknowledgements are

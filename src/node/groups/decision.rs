@@ -72,15 +72,20 @@ impl Groups {
         awaited.filter(|(attempt, _)| attempt.group == self.group().id())
     }
 
-    /// In the new group: requests the slots from the old group, and acts on its decision. A node that is not a leader
-    /// with a quorum only asks whether the split was aborted.
+    /// Whether this node leads a new group with a quorum, and has applied the fork entry.
+    pub(super) fn is_ready_for_slots(&self) -> bool {
+        self.is_leader_with_quorum() && self.catalog().awaited_split().is_some()
+    }
+
+    /// In the new group: requests the slots from the old group, and acts on its decision. A node that is not
+    /// [ready](Groups::is_ready_for_slots) only asks whether the split was aborted.
     pub(super) async fn request_slots(
         self: &Rc<Self>,
         attempt: SplitAttempt,
         parent: u16,
     ) -> Result<(), MembershipChangeError> {
         let term = self.group().status().term;
-        let is_ready = self.is_leader_with_quorum() && self.catalog().awaited_split().is_some();
+        let is_ready = self.is_ready_for_slots();
         if !is_ready {
             rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS)).await;
         }

@@ -41,13 +41,12 @@ impl Groups {
     pub(super) fn run_split_maintenance(self: &Rc<Self>) {
         let catalog = self.catalog();
         if let Some((attempt, parent)) = self.awaited_split() {
-            if self.is_leader_with_quorum() || !self.group().has_quorum() {
-                let lock = if self.is_leader_with_quorum() {
-                    &self.maintenance_lock
-                } else {
-                    &self.urgent_maintenance_lock
-                };
-                self.spawn_step(MaintenanceStep::RequestSlots(attempt, parent), lock);
+            let step = MaintenanceStep::RequestSlots(attempt, parent);
+            if self.is_ready_for_slots() {
+                self.spawn_step(step, &self.maintenance_lock);
+            } else if self.is_leader_with_quorum() || !self.group().has_quorum() {
+                // The step then sleeps first, which must not delay the request once this node is ready.
+                self.spawn_step(step, &self.urgent_maintenance_lock);
             }
             return;
         }
