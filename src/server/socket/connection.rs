@@ -187,6 +187,10 @@ impl Connection {
         if self.input.len() > INPUT_PAUSE_BYTES {
             self.client.backlog.on_buffer_full();
         }
+        if self.is_waiting && self.is_next_request_still_held() {
+            self.client.script.on_request_held(engine.now_ms());
+            return self.close_if_eof();
+        }
         let mut input = std::mem::take(&mut self.input);
         input.consume_with(|bytes| {
             self.is_waiting = false;
@@ -200,6 +204,13 @@ impl Connection {
         } else {
             self.close_if_eof();
         }
+    }
+
+    /// Whether the next request has had to wait, and admission would hold it again. A waiting connection is resumed in
+    /// every iteration, so decoding its input each time would cost far more than running it.
+    fn is_next_request_still_held(&self) -> bool {
+        let client = &self.client;
+        client.postponed_since.is_some() && client.is_full() && !client.was_unblocked_by_replicaof
     }
 
     /// Dispatches the requests in `bytes`. Returns the number of bytes consumed.
