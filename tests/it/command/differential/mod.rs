@@ -28,12 +28,14 @@ const STEPS_PER_CASE: usize = 60;
 /// This many cases take a few seconds.
 const CASES_PER_TEST: u64 = 10;
 
-const CASES_PER_LONG_TEST: u64 = 1000;
-
 const PRINTED_FAILURES_MAX: usize = 5;
 
 fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
+}
+
+fn cases_per_long_test() -> u64 {
+    10 * env_number("QUORATE_LONG_PERCENT").unwrap_or(100)
 }
 
 /// The server's data, in a form and order that is comparable between servers.
@@ -207,29 +209,29 @@ fn scripts_match_redis() {
 #[test]
 #[ignore = "takes minutes"]
 fn eventually_consistent_databases_match_redis_in_a_long_run() {
-    compare_eventually_consistent_database(CASES_PER_LONG_TEST);
+    compare_eventually_consistent_database(cases_per_long_test());
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn blocking_commands_match_redis_in_a_long_run() {
-    compare_blocking_pops(CASES_PER_LONG_TEST);
+    compare_blocking_pops(cases_per_long_test());
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn consumer_groups_match_redis_in_a_long_run() {
-    compare_consumer_groups(CASES_PER_LONG_TEST);
+    compare_consumer_groups(cases_per_long_test());
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn pubsub_matches_redis_in_a_long_run() {
-    compare_pubsub(CASES_PER_LONG_TEST);
+    compare_pubsub(cases_per_long_test());
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn scripts_match_redis_in_a_long_run() {
-    compare_scripts(CASES_PER_LONG_TEST);
+    compare_scripts(cases_per_long_test());
 }

@@ -2,7 +2,7 @@
 
 use crate::kit::{Connection, Redis, SeededRng, TEST_TIMEOUT, Value, for_each_core_count};
 
-use super::{CASES_PER_LONG_TEST, CASES_PER_TEST, env_number};
+use super::{CASES_PER_TEST, cases_per_long_test, env_number};
 
 /// Space-separated rules for `ACL SETUSER`; `_` stands for a space inside a rule. A few rules are invalid.
 const RULES: &[&str] = &[
@@ -176,5 +176,5 @@ fn acl_permissions_match_redis() {
 #[test]
 #[ignore = "takes minutes"]
 fn acl_permissions_match_redis_in_a_long_run() {
-    compare_acl_cases(5 * CASES_PER_LONG_TEST);
+    compare_acl_cases(5 * cases_per_long_test());
 }
