@@ -48,7 +48,7 @@ impl BuildDir {
     /// once.
     fn cargo(&self, args: &[&str]) -> String {
         let path = std::env::var("PATH").unwrap();
-        let mut cargo = Command::new(env!("CARGO"));
+        let mut cargo = Command::new("cargo");
         cargo.args(args).env_remove("CFLAGS");
         for setting in [
             "debug=false",

@@ -36,8 +36,9 @@ pub fn release_binary(commit: &str) -> PathBuf {
                 .arg(&archive)
                 .current_dir(&source),
         );
+        // Through rustup's proxy, which pins the toolchain. Otherwise a dependency's `rust-toolchain` file would apply.
         run_checked(
-            Command::new(env!("CARGO"))
+            Command::new("cargo")
                 .args(["build", "--locked", "--bin", "quorate", "--target-dir"])
                 .arg(&target)
                 .current_dir(&source),
