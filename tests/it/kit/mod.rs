@@ -36,7 +36,7 @@ pub use node::{Node, NodeExit, program, run_to_exit, signal};
 pub use port::{PEER_OFFSET, free_port};
 pub use redis_server::Redis;
 pub use s3_server::S3Server;
-pub use seed::{SeededRng, seed_from_env};
+pub use seed::{SeededRng, long_run_count, seed_from_env};
 pub use server::Server;
 pub use skip::skip;
 pub use tcp_proxy::TcpProxy;

@@ -16,6 +16,12 @@ pub fn seed_from_env(variable: &str) -> u64 {
     }
 }
 
+/// How many of a long test's `count` seeds or rounds to run: `QUORATE_LONG_PERCENT` of them, by default all.
+pub fn long_run_count(count: u64) -> u64 {
+    let percent = std::env::var("QUORATE_LONG_PERCENT");
+    (count * percent.map_or(100, |text| text.parse().expect("a percentage"))).div_ceil(100)
+}
+
 impl SeededRng {
     pub fn new(seed: u64) -> SeededRng {
         SeededRng(seed)

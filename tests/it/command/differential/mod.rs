@@ -13,7 +13,7 @@ mod lua;
 mod server;
 mod users;
 
-use crate::kit::{CORE_COUNTS, Redis, SeededRng, Server};
+use crate::kit::{CORE_COUNTS, Redis, SeededRng, Server, long_run_count};
 
 use grammar::{
     BLOCKING_CONSUMER_GROUP_TEMPLATES, BLOCKING_TEMPLATES, CONSUMER_GROUP_TEMPLATES,
@@ -35,7 +35,7 @@ fn env_number(variable: &str) -> Option<u64> {
 }
 
 fn cases_per_long_test() -> u64 {
-    10 * env_number("QUORATE_LONG_PERCENT").unwrap_or(100)
+    long_run_count(1000)
 }
 
 /// The server's data, in a form and order that is comparable between servers.

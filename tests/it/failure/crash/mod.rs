@@ -16,7 +16,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::kit::{Connection, Node, SMALL_LOG_ARGS, SeededRng, Value, ok, seed_from_env};
+use crate::kit::{
+    Connection, Node, SMALL_LOG_ARGS, SeededRng, Value, long_run_count, ok, seed_from_env,
+};
 use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
 use writer::Writer;
@@ -87,10 +89,10 @@ fn a_node_killed_while_creating_its_files_starts_again() {
 /// 300 rounds over all durability levels and log backends. `scripts/test --long` runs this.
 #[test]
 #[ignore = "takes half an hour"]
-fn writes_survive_300_rounds_of_kills() {
+fn writes_survive_kills_in_a_long_run() {
     for backend in ["segment", "fjall"] {
         for durability in ["low", "medium", "high"] {
-            run_crash_rounds(durability, backend, 50);
+            run_crash_rounds(durability, backend, long_run_count(50).max(5));
         }
     }
 }

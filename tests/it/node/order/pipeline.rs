@@ -2,7 +2,7 @@
 
 use super::for_each_core_layout;
 use super::model::Model;
-use crate::kit::{SeededRng, Server, Value, command};
+use crate::kit::{SeededRng, Server, Value, command, long_run_count};
 
 /// Request templates: `k` is a key, `j` a destination key, `v` a value. There are few keys, so requests conflict.
 const REQUEST_TEMPLATES: &[&str] = &[
@@ -162,6 +162,6 @@ fn pipelines_match_the_model_with_high_durability() {
 #[ignore = "takes minutes"]
 fn pipelines_match_the_model_over_many_seeds() {
     for_each_core_layout(&[], |server| {
-        (1000..3000).for_each(|seed| check_pipelines_with_seed(server, seed))
+        (1000..1000 + long_run_count(2000)).for_each(|seed| check_pipelines_with_seed(server, seed))
     });
 }
