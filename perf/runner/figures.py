@@ -68,8 +68,8 @@ def shown(text: str, *names: str) -> str:
 
 
 def setup(commit: str, peers: list[str], machine: dict[str, Any]) -> str:
-    return (f"All figures are of `cargo build --release` at `{commit}`, against {' and '.join(peers)}, on one "
-            f"host: {machine['cpu']}; {machine['hypervisor']}; {machine['memory']} of memory.")
+    return (f"Unless noted, figures are of `cargo build --release` at `{commit}`, against {' and '.join(peers)}, "
+            f"on one host: {machine['cpu']}; {machine['hypervisor']}; {machine['memory']} of memory.")
 
 
 def cells(record: str) -> dict[str, Any]:
