@@ -166,8 +166,8 @@ pub trait Log {
     /// The size of the records cached in memory.
     fn cached_bytes(&self) -> usize;
 
-    /// Sets the cache limit, from the next append on. Records that are not yet written stay in memory even above the
-    /// limit.
+    /// Sets the cache limit, and evicts down to it now or after the write in flight. Records that are not yet written
+    /// stay in memory even above the limit.
     fn set_cache_limit(&self, bytes_max: usize);
 }
 

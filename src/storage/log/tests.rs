@@ -113,6 +113,35 @@ pub(crate) async fn kill(log: Rc<dyn Log>) {
 }
 
 #[test]
+fn setting_the_cache_limit_evicts_no_record_whose_write_is_in_flight() {
+    run_test(async {
+        for backend in [Backend::Segment, Backend::Fjall] {
+            let directory = ScratchDir::new("in-flight");
+            let (log, _) = open_log(&directory, backend, small_log_options()).expect("opens");
+            let large = limits::LOG_FRAME_BYTES_LARGE + 1;
+            let writes = [(100, true), (1 << 20, true), (large, false), (large, true)];
+            for (index, (bytes, sync)) in (1..).zip(writes) {
+                let payload = vec![7; bytes];
+                let mut done = append(&*log, vec![record(1, index, &payload, sync)]);
+                let result = loop {
+                    if let Some(result) = done.try_recv().expect("done is called") {
+                        break result;
+                    }
+                    log.set_cache_limit(0);
+                    assert!(log.cached_bytes() >= bytes, "{backend:?}, record {index}");
+                    crate::rt::sleep(Duration::from_micros(50)).await;
+                };
+                result.expect("the append succeeds");
+                assert_eq!(log.cached_bytes(), 0, "{backend:?}, record {index}");
+                let records = log.read(index..index + 1, bytes).await.expect("a read");
+                assert!(records[0].payload == payload, "{backend:?}, record {index}");
+            }
+            kill(log).await;
+        }
+    });
+}
+
+#[test]
 fn a_reboot_reports_no_loss_only_if_the_log_stayed_synced_for_several_seconds() {
     run_test(async {
         for backend in [Backend::Segment, Backend::Fjall] {

@@ -460,7 +460,10 @@ impl State {
 
     /// Evicts old records from memory once they can be read from disk.
     pub(super) fn evict_cached_records(&mut self) {
-        if self.truncations_queued == 0
+        // The index includes a frame as soon as it is encoded, even if its write is in flight or has failed.
+        let is_index_on_disk = self.phase != WriterPhase::Writing && self.poison.is_none();
+        if is_index_on_disk
+            && self.truncations_queued == 0
             && let Some(last) = self.index.last()
         {
             self.cache.evict(last.index);
