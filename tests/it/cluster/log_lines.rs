@@ -105,18 +105,18 @@ fn clean_shutdown_logs_only_expected_warnings() {
     let follower = (leader + 1) % 3;
     let last = 3 - leader - follower;
     let stopped = [follower, leader].map(|node| cluster.stop(node));
-    // So soon after an election, a node may stop while it is still connecting to the leader.
-    let is_cut_handshake = |line: &str| line.ends_with(" so far): connection closed by peer");
-    let count_warnings = |output: &str| {
-        let lines = unexpected_warnings_and_errors(output).into_iter();
-        lines.filter(|line| !is_cut_handshake(line)).count()
-    };
     for output in &stopped {
         // The leader logs that the follower is unreachable.
-        assert!(count_warnings(output) <= 1, "{output}");
+        assert!(
+            unexpected_warnings_and_errors(output).len() <= 1,
+            "{output}"
+        );
     }
     let output = cluster.stop(last);
-    assert!(count_warnings(&output) <= 3, "{output}");
+    assert!(
+        unexpected_warnings_and_errors(&output).len() <= 3,
+        "{output}"
+    );
 }
 
 /// Repeated errors must not bury the log line that names the cause.
