@@ -5,8 +5,8 @@ use std::cell::Cell;
 /// Totals since the transport started listening.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TransportCounters {
-    /// Connections dropped before authentication: for a protocol error, a wrong secret, a timeout, or too many pending
-    /// handshakes.
+    /// Connections dropped before authentication: by the peer, or for a protocol error, a wrong secret, a timeout, or
+    /// too many pending handshakes.
     pub unauthenticated_connections_dropped: u64,
     /// The subset of `unauthenticated_connections_dropped` that had a wrong secret.
     pub wrong_secret_connections: u64,

@@ -142,6 +142,15 @@ impl std::fmt::Display for HandshakeError {
 }
 
 impl HandshakeError {
+    /// Whether the connection was closed or reset, without a refusal or a TLS alert.
+    pub(super) fn is_disconnect(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        let HandshakeError::Io(error) = self else {
+            return false;
+        };
+        matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
+    }
+
     /// Whether retrying with another secret may succeed.
     pub(super) fn may_be_wrong_secret(&self) -> bool {
         matches!(

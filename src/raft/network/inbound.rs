@@ -20,7 +20,6 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use super::channel::Channel;
 use super::connection::{Outbox, ReadError, Reader};
 use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
-use super::counters::TransportCounters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello};
 use super::peer_call::PeerCall;
@@ -69,7 +68,7 @@ fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
         .try_acquire(&stream)
         .filter(|_| !is_full)
     else {
-        return close_unauthenticated_connection(shared, &stream, "too many connections");
+        return reject_connection(shared, &stream, "too many connections");
     };
     let connection_id = shared.next_connection_id.get();
     shared.next_connection_id.set(connection_id + 1);
@@ -97,7 +96,7 @@ fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
     });
 }
 
-/// Runs the handshake with a timeout. `None` if the peer was rejected.
+/// Runs the handshake with a timeout. `None` if the peer was rejected or has disconnected.
 async fn authenticate(
     shared: &TransportState,
     stream: &Stream,
@@ -106,7 +105,7 @@ async fn authenticate(
     let channel = match Channel::inbound(stream.clone(), shared.local.tls.as_ref()) {
         Ok(channel) => channel,
         Err(error) => {
-            close_unauthenticated_connection(shared, stream, &error.to_string());
+            reject_connection(shared, stream, &error.to_string());
             return None;
         }
     };
@@ -123,6 +122,12 @@ async fn authenticate(
             reader.raise_limits(hello.class, hello.class.request_buffer_bytes());
             return Some((hello, channel, reader));
         }
+        // No cause for a warning: a TCP health check does this, and so does either node's shutdown. A peer that rejects
+        // this node reports the reason itself.
+        Some(Err(error)) if error.is_disconnect() => {
+            close_unauthenticated_connection(shared, stream);
+            return None;
+        }
         Some(Err(refused)) => {
             if matches!(refused, HandshakeError::WrongSecret) {
                 counters.update(|counters| counters.wrong_secret_connections += 1);
@@ -131,17 +136,13 @@ async fn authenticate(
         }
         None => "handshake timed out".to_string(),
     };
-    close_unauthenticated_connection(shared, stream, &reason);
+    reject_connection(shared, stream, &reason);
     None
 }
 
-fn close_unauthenticated_connection(shared: &TransportState, stream: &Stream, reason: &str) {
-    let mut rejected = 0;
-    let count = |counters: &mut TransportCounters| {
-        counters.unauthenticated_connections_dropped += 1;
-        rejected = counters.unauthenticated_connections_dropped;
-    };
-    shared.local.counters.update(count);
+fn reject_connection(shared: &TransportState, stream: &Stream, reason: &str) {
+    let rejected = shared.rejected_connections.get() + 1;
+    shared.rejected_connections.set(rejected);
     // Log only at powers of two, so that a port scanner cannot flood the log.
     if rejected.is_power_of_two() {
         let from = stream
@@ -151,6 +152,12 @@ fn close_unauthenticated_connection(shared: &TransportState, stream: &Stream, re
             "rejected a connection from {from} on the peer port ({rejected} so far): {reason}"
         );
     }
+    close_unauthenticated_connection(shared, stream);
+}
+
+fn close_unauthenticated_connection(shared: &TransportState, stream: &Stream) {
+    let counters = &shared.local.counters;
+    counters.update(|counters| counters.unauthenticated_connections_dropped += 1);
     stream.shutdown();
 }
 

@@ -89,6 +89,8 @@ pub(super) struct TransportState {
     /// Connections from peers, by connection id.
     pub inbound: RefCell<HashMap<u64, InboundConnection>>,
     pub next_connection_id: Cell<u64>,
+    /// The number of inbound connections that this node has rejected. Rate-limits the warning.
+    pub rejected_connections: Cell<u64>,
     /// For each node, the id of the newest connection on which it has sent a [fence](super::PeerCall::is_fence). Its
     /// calls on older connections are no longer served.
     pub fences: RefCell<HashMap<u64, u64>>,
@@ -192,6 +194,7 @@ impl Transport {
             last_call_received_at: RefCell::default(),
             inbound: RefCell::default(),
             next_connection_id: Cell::new(0),
+            rejected_connections: Cell::new(0),
             fences: RefCell::default(),
             repeater: HeartbeatRepeater::default(),
             checkpoint_bytes_per_second: Cell::new(0),

@@ -1,6 +1,9 @@
 //! The nodes' diagnostic logs have one line for each cluster event, and no noise.
 
 use std::fs;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::failure::{MountedFs, is_root_or_skip};
@@ -117,6 +120,55 @@ fn clean_shutdown_logs_only_expected_warnings() {
         unexpected_warnings_and_errors(&output).len() <= 3,
         "{output}"
     );
+}
+
+/// Closes a connection with a RST, as the kernel does if a process exits with unread input.
+fn reset(stream: TcpStream) {
+    let linger = libc::linger {
+        l_onoff: 1,
+        l_linger: 0,
+    };
+    // SAFETY: the descriptor is open, and the option's value outlives the call.
+    let status = unsafe {
+        libc::setsockopt(
+            stream.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_LINGER,
+            (&raw const linger).cast(),
+            size_of::<libc::linger>() as libc::socklen_t,
+        )
+    };
+    assert_eq!(status, 0);
+}
+
+#[test]
+fn a_disconnect_during_the_peer_handshake_is_counted_but_only_a_rejection_is_logged() {
+    let cluster = Cluster::start_three_nodes(&[]);
+    let dropped = || cluster.raft_number(0, "raft_strangers_dropped");
+    let address = SocketAddr::from(([127, 0, 0, 1], cluster.peer_port(0)));
+    let peer_port = cluster.endpoint(0).with_address(address);
+    let connect_and_send = |bytes: &[u8]| {
+        let mut stream = peer_port.stream().expect("the peer port is open");
+        stream.write_all(bytes).expect("the socket has room");
+        stream
+    };
+    for close in [drop, reset] {
+        for partial_frame in [&[][..], &[1]] {
+            let before = dropped();
+            close(connect_and_send(partial_frame));
+            cluster.poll_until_some("the disconnect to be counted", |_| {
+                (dropped() > before).then_some(())
+            });
+        }
+    }
+    let output = cluster.output(0);
+    assert!(!output.contains("rejected a connection"), "{output}");
+
+    // The disconnects have not used up the warning's rate limit.
+    let stream = connect_and_send(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let from = stream.local_addr().expect("a bound socket");
+    let warning = format!("rejected a connection from {from} on the peer port (1 so far)");
+    await_log_line(&cluster, 0, &["WARN", &warning]);
 }
 
 /// Repeated errors must not bury the log line that names the cause.
