@@ -125,7 +125,9 @@ pub const EVENTUALLY_CONSISTENT_TEMPLATES: &[&str] = &[
     "TYPE k",
     "EXPIRE k 100",
     "EXPIRE k 100 NX",
-    "PEXPIRE k 200000 GT",
+    "PEXPIRE k 200000 XX",
+    // An absolute time: whether a repeated relative one is greater depends on a tick of each server's clock.
+    "PEXPIREAT k 4102444800000 GT",
     "EXPIREAT k 1",
     "PERSIST k",
     "DBSIZE",
