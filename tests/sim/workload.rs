@@ -34,8 +34,8 @@ pub struct RequestError {
     pub reason: String,
 }
 
-/// A node whose disk failed refuses every write at once until it is restarted, so its clients back off.
-const FAILED_DISK_BACKOFF: Duration = Duration::from_millis(500);
+/// The pause after a refusal that [calls for one](Worker::should_back_off).
+const REFUSAL_BACKOFF: Duration = Duration::from_millis(500);
 
 impl RequestError {
     fn is_disk_failure(&self) -> bool {
@@ -105,8 +105,10 @@ impl Worker {
                 let mut is_outcome_known = true;
                 while is_outcome_known && !self.stop.get() && sim::below(40) > 0 {
                     let result = self.random_request(&session).await;
-                    if result.as_ref().is_err_and(RequestError::is_disk_failure) {
-                        rt::sleep(FAILED_DISK_BACKOFF).await;
+                    if let Err(error) = &result
+                        && self.should_back_off(&session, error)
+                    {
+                        rt::sleep(REFUSAL_BACKOFF).await;
                     }
                     is_outcome_known =
                         !result.is_err_and(|failure| failure.kind == EventKind::Info);
@@ -118,6 +120,17 @@ impl Worker {
             }
             self.sleep_think_time().await;
         }
+    }
+
+    /// Whether an injected fault forces the node to refuse requests at once, so that quick retries would outnumber the
+    /// run's other requests: its disk has failed, or it has started while its group has no majority.
+    fn should_back_off(&self, session: &ClientSession, error: &RequestError) -> bool {
+        let has_majority = || {
+            let voters = self.cluster.group_voters(&session.machine);
+            let healthy = voters.iter().filter(|voter| voter.is_healthy_voter());
+            healthy.count() > voters.len() / 2
+        };
+        error.is_disk_failure() || (error.reason.starts_with("LOADING") && !has_majority())
     }
 
     /// Sends reads to `home_machine` at random intervals, without waiting for earlier replies.
