@@ -5,7 +5,7 @@
 //! and answer. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is one ReadIndex
 //! request for all waiting reads.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
+use super::sender::connection;
 use super::submission::Submission;
 
 /// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
@@ -594,31 +595,30 @@ impl BatchQueue {
         }
     }
 
-    /// Removes every batch that is proposed, forwarded or in doubt.
-    pub fn take_sent_batches(&mut self, mut sent: impl FnMut(Batch)) {
-        for batch in std::mem::take(&mut self.batches) {
-            match batch.state {
-                BatchState::Waiting | BatchState::ReadOnly { .. } | BatchState::Proxied => {
-                    self.batches.push_back(batch)
-                }
-                BatchState::Proposed(_)
-                | BatchState::Forwarded { .. }
-                | BatchState::InDoubt { .. } => sent(batch),
-            }
-        }
-    }
-
-    /// Removes the batches that `is_due` selects, and passes them to `expired`.
-    pub fn expire(&mut self, is_due: impl Fn(&Batch) -> bool, mut expired: impl FnMut(Batch)) {
-        if !self.batches.iter().any(&is_due) {
+    /// Removes the batches that `must_fail` selects, and passes them to `on_removed` in order. A write that was sent may
+    /// still be applied, so the earlier reads of its connection are removed too: they could see it.
+    pub fn remove_failed(
+        &mut self,
+        must_fail: impl Fn(&Batch) -> bool,
+        on_removed: impl FnMut(Batch),
+    ) {
+        if !self.batches.iter().any(&must_fail) {
             return;
         }
-        for batch in std::mem::take(&mut self.batches) {
-            if is_due(&batch) {
-                expired(batch);
+        let (mut later_writers, mut removed) = (HashSet::new(), Vec::new());
+        for batch in std::mem::take(&mut self.batches).into_iter().rev() {
+            let callers = &batch.origin.callers;
+            let writes_later = |caller| later_writers.contains(&connection(caller));
+            if must_fail(&batch) || batch.is_read_only() && callers.iter().any(writes_later) {
+                if !batch.is_unsent() {
+                    let writers = callers.iter().filter(|caller| !caller.is_read);
+                    later_writers.extend(writers.map(connection));
+                }
+                removed.push(batch);
             } else {
-                self.batches.push_back(batch);
+                self.batches.push_front(batch);
             }
         }
+        removed.into_iter().rev().for_each(on_removed);
     }
 }

@@ -26,6 +26,7 @@
 //! - Reads queue after the writes of their connection. They run once they are at the front of the queue and their read
 //!   index is applied, or right before a later write batch: that batch entered the log after the reads arrived, so the
 //!   state is recent enough. Reads after a proxied batch use a read index that was requested after its response.
+//! - A read never sees a later write of its connection. If that write fails with an unknown outcome, the read fails too.
 //! - Timeouts use the monotonic clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
 //! The module `queue` asserts the order of sending, the rule for batches in doubt, that no read uses an outdated read
@@ -553,7 +554,7 @@ impl SequencerState {
         let RaftStatus { term, role } = self.raft_status;
         let is_leader = matches!(role, RaftRole::Standalone | RaftRole::Leader { .. });
         let is_outdated = |required| required != term || !is_leader;
-        self.queue.expire(
+        self.queue.remove_failed(
             |batch| batch.required_term.is_some_and(is_outdated) && batch.is_unsent(),
             |batch| {
                 self.output
@@ -702,7 +703,9 @@ impl SequencerState {
     fn skip_to_position(&mut self, position: Position) {
         self.applied.position = position;
         self.proxied_clients.skip_to(position);
-        self.queue.take_sent_batches(|batch| {
+        let awaits_entry =
+            |batch: &Batch| !batch.is_unsent() && batch.state() != BatchState::Proxied;
+        self.queue.remove_failed(awaits_entry, |batch| {
             self.output
                 .push_failure(batch.origin, Unavailable::Uncertain)
         });

@@ -201,7 +201,7 @@ impl Timeouts {
             };
             since_ms + timeout_ms + extension_ms + transfer_ms < now_ms
         };
-        queue.expire(is_due, |batch| {
+        queue.remove_failed(is_due, |batch| {
             let had_no_effect = batch.is_unsent() || batch.commands().is_empty();
             let reason = match had_no_effect {
                 true => self.refusal(degraded),

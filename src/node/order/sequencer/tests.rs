@@ -8,7 +8,8 @@ use futures::channel::oneshot;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS,
+    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BATCHES_MAX,
+    ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS,
 };
 use crate::command::{by_name, mutation};
 use crate::data::keyspace::ScanOrderRange;
@@ -249,7 +250,7 @@ fn large_writes_of_other_nodes_do_not_extend_the_timeout_of_a_batch_in_doubt() {
     let lost = state.take_forward_call().unwrap();
     state.on_forward_done(lost.call_id, Outcome::Unknown, 2);
     state.submit(numbered_batch(16), 2);
-    let now_ms = 2 * crate::base::limits::BATCH_TIMEOUT_MS;
+    let now_ms = 2 * BATCH_TIMEOUT_MS;
     state.timeouts.on_fragment(now_ms);
     state.check_timeouts(now_ms);
     assert!(matches!(
@@ -492,26 +493,84 @@ fn proxy_call_to_a_deposed_leader_is_abandoned_early_and_unblocks_the_queue() {
     }
 }
 
+fn get_batch(client: u64) -> Submission {
+    let mut batch = set_blpop_get_batch(client);
+    batch.commands.clear();
+    batch.local.callers.retain(|caller| caller.is_read);
+    batch
+}
+
+/// A follower that has queued `batches`, and forwarded their writes.
+fn follower_with_forwarded(batches: impl IntoIterator<Item = Submission>) -> SequencerState {
+    let mut state = SequencerState::without_pipelining(7);
+    state.set_raft_status(RaftStatus {
+        term: 1,
+        role: RaftRole::Follower { leader: 9 },
+    });
+    batches.into_iter().for_each(|batch| state.submit(batch, 0));
+    state.prepare_call_to_leader(0);
+    assert!(state.take_forward_call().is_some());
+    state
+}
+
 #[test]
 fn read_is_not_proxied_after_a_later_write_of_its_connection_was_forwarded() {
     for (writer, is_proxied) in [(1, false), (2, true)] {
-        let mut state = SequencerState::without_pipelining(7);
-        state.set_raft_status(RaftStatus {
-            term: 1,
-            role: RaftRole::Follower { leader: 9 },
-        });
-        let mut read = set_blpop_get_batch(1);
-        read.commands.clear();
-        read.local.callers.retain(|caller| caller.is_read);
-        state.submit(read, 0);
-        state.submit(set_blpop_get_batch(writer), 0);
-        state.prepare_call_to_leader(0);
-        assert!(state.take_forward_call().is_some());
-
+        let mut state = follower_with_forwarded([get_batch(1), set_blpop_get_batch(writer)]);
         state.degraded_reason = Some(Unavailable::Loading);
         state.prepare_call_to_leader(1);
         assert_eq!(state.proxy.take_call().is_some(), is_proxied);
     }
+}
+
+/// Checks that when `abandon` fails a forwarded write, it fails the earlier read of that connection and no other.
+fn expect_earlier_read_fails(abandon: impl FnOnce(&mut SequencerState)) {
+    let batches = [
+        get_batch(1),
+        get_batch(2),
+        set_blpop_get_batch(1),
+        get_batch(1),
+    ];
+    let mut state = follower_with_forwarded(batches);
+    abandon(&mut state);
+    let waiting = state
+        .queue
+        .iter_mut()
+        .map(|batch| batch.origin.callers[0].client);
+    assert_eq!(Vec::from_iter(waiting), [2, 1]);
+    assert!(matches!(
+        state.output.queued().make_contiguous(),
+        [Outgoing::FailBatch(..), Outgoing::FailBatch(..)]
+    ));
+}
+
+#[test]
+fn read_fails_if_a_checkpoint_may_contain_a_later_write_of_its_connection() {
+    expect_earlier_read_fails(|state| {
+        state.skip_to_position(Position {
+            term: 1,
+            leader: 9,
+            index: 1000,
+        })
+    });
+}
+
+#[test]
+fn read_fails_if_a_later_write_of_its_connection_times_out_on_a_full_disk() {
+    expect_earlier_read_fails(|state| {
+        state.degraded_reason = Some(Unavailable::DiskFull("full".to_string()));
+        state.check_timeouts(DEGRADED_TIMEOUT_MS + 1);
+    });
+}
+
+/// The fragments of a large entry extend the timeout of a read, but not that of a batch in doubt.
+#[test]
+fn read_fails_if_a_later_write_of_its_connection_times_out_in_doubt() {
+    expect_earlier_read_fails(|state| {
+        state.on_new_term();
+        state.timeouts.on_fragment(BATCH_TIMEOUT_MS);
+        state.check_timeouts(BATCH_TIMEOUT_MS + 1);
+    });
 }
 
 #[test]
