@@ -303,6 +303,8 @@ impl Cluster {
                 .iter()
                 .filter(|member| **member != address(machine.number));
             line += &format!(" --join {}", others.cloned().collect::<Vec<_>>().join(","));
+            // A replacement may become the leader that initializes the cluster.
+            line += &format!(" --groups {}", self.setup.groups);
         } else {
             line += &format!(" --cluster-peers {} --expect {}", all.join(","), all.len());
             line += &format!(" --groups {}", self.setup.groups);

@@ -216,7 +216,7 @@ impl Config {
         if self.is_witness() && (groups > 1 || self.joins_as_learner()) {
             return Err("a witness cannot be combined with groups or join-as learner: add it to its group with join".into());
         }
-        // A node with `join` ignores `groups`, so it can share a configuration file with the bootstrap nodes.
+        // A node with `join` needs no `expect`, so it can share a configuration file with the bootstrap nodes.
         if groups > 1 && self.join().is_empty() && (expected == 0 || expected % groups != 0) {
             return Err(format!(
                 "groups {groups} requires cluster-peers or discover with a multiple of {groups} nodes in expect"

@@ -182,7 +182,15 @@ impl CatalogProposer {
                  ACL LOAD or CONFIG SET requirepass"
             );
         }
-        self.users.take();
+        let is_first_call = self.users.take().is_some();
+        let has_groups = catalog.is_partitioned() || catalog.planned_group_count() > 1;
+        if is_first_call && self.initial_groups > 1 && !has_groups {
+            tracing::warn!(
+                "ignoring \"groups {}\" in this node's configuration: the cluster was initialized with one group; use \
+                 RAFT SPLIT",
+                self.initial_groups
+            );
+        }
     }
 }
 

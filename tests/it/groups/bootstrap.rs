@@ -82,6 +82,20 @@ fn nine_nodes_form_three_groups_that_fail_independently() {
         &mut cluster.connect(groups[2][0]),
         &[("GET a", "3"), ("GET b", "1"), ("GET c", "2")],
     );
+    for output in (0..9).map(|node| cluster.output(node)) {
+        assert!(!output.contains(r#"ignoring "groups"#), "{output}");
+    }
+}
+
+#[test]
+fn a_node_warns_if_its_cluster_was_initialized_without_its_groups() {
+    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    cluster.start(0, &[]);
+    let first = cluster.address(0);
+    cluster.start(1, &["--join", &first, "--groups", "2"]);
+    eventually("the node logs the ignored setting", || {
+        cluster.output(1).contains(r#"ignoring "groups 2""#)
+    });
 }
 
 #[test]
