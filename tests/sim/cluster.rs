@@ -27,6 +27,7 @@ use crate::client::SimConnections;
 use crate::disk::{Disk, DiskLog};
 use crate::durability::{self, EntryTracker};
 use crate::moving::{MoveAmbush, MoveCounts};
+use crate::record::History;
 use crate::reply::Reply;
 
 /// The cluster configuration of a simulation run.
@@ -115,6 +116,8 @@ pub struct Machine {
     /// The client connections of each core.
     connections: RefCell<Vec<Rc<RefCell<SimConnections>>>>,
     pub start_count: Cell<u64>,
+    /// When the node was last started.
+    pub started_ns: Cell<u64>,
     /// The node joins an existing cluster instead of bootstrapping one.
     pub should_join: Cell<bool>,
     /// Command-line options that replace the default ones for bootstrapping or joining.
@@ -172,6 +175,7 @@ impl Cluster {
                 running_node: RefCell::new(None),
                 connections: RefCell::default(),
                 start_count: Cell::new(0),
+                started_ns: Cell::new(0),
                 should_join: Cell::new(false),
                 option_overrides: RefCell::new(None),
                 is_superseded: Cell::new(false),
@@ -324,6 +328,7 @@ impl Cluster {
         assert!(machine.process.get().is_none());
         let (cluster, started) = (self.clone(), machine.clone());
         machine.start_count.set(machine.start_count.get() + 1);
+        machine.started_ns.set(History::now_ns());
         let start = machine.start_count.get();
         let config = self.config(machine);
         let layout = Layout::new(self.setup.cores, self.setup.has_dedicated_raft_core);

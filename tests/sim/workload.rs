@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate::base::limits::NO_QUORUM_TIMEOUT_MS;
 use quorate::rt::{self, sim};
 
 use crate::cluster::{ClientSession, Cluster};
@@ -34,12 +35,18 @@ pub struct RequestError {
     pub reason: String,
 }
 
-/// The pause after a refusal that [calls for one](Worker::should_back_off).
+/// The pause after a refusal that [needs one](RequestError::needs_backoff).
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(500);
 
+/// The reply of a node that has not reached a leader within `no-quorum-timeout` after its start.
+const STARTUP_REFUSAL: &str = "LOADING this node has not heard from its cluster";
+
 impl RequestError {
-    fn is_disk_failure(&self) -> bool {
-        self.reason.starts_with("MISCONF") && self.reason.contains("input/output error")
+    /// Whether the node refuses every request at once for as long as a fault lasts, so that quick retries would
+    /// outnumber the run's other requests.
+    fn needs_backoff(&self) -> bool {
+        self.reason.starts_with(STARTUP_REFUSAL)
+            || self.reason.starts_with("MISCONF") && self.reason.contains("input/output error")
     }
 }
 
@@ -105,9 +112,7 @@ impl Worker {
                 let mut is_outcome_known = true;
                 while is_outcome_known && !self.stop.get() && sim::below(40) > 0 {
                     let result = self.random_request(&session).await;
-                    if let Err(error) = &result
-                        && self.should_back_off(&session, error)
-                    {
+                    if result.as_ref().is_err_and(RequestError::needs_backoff) {
                         rt::sleep(REFUSAL_BACKOFF).await;
                     }
                     is_outcome_known =
@@ -120,17 +125,6 @@ impl Worker {
             }
             self.sleep_think_time().await;
         }
-    }
-
-    /// Whether an injected fault forces the node to refuse requests at once, so that quick retries would outnumber the
-    /// run's other requests: its disk has failed, or it has started while its group has no majority.
-    fn should_back_off(&self, session: &ClientSession, error: &RequestError) -> bool {
-        let has_majority = || {
-            let voters = self.cluster.group_voters(&session.machine);
-            let healthy = voters.iter().filter(|voter| voter.is_healthy_voter());
-            healthy.count() > voters.len() / 2
-        };
-        error.is_disk_failure() || (error.reason.starts_with("LOADING") && !has_majority())
     }
 
     /// Sends reads to `home_machine` at random intervals, without waiting for earlier replies.
@@ -193,16 +187,25 @@ impl Worker {
         classify_reply(&self.cluster, reply, request)
     }
 
-    /// Fails the run if a running node did not reply.
+    /// Fails the run if a running node did not reply, or refused a request that it should have held after its start.
     pub fn expect_reply(
         &self,
         session: &ClientSession,
         request: &str,
         reply: &Result<Reply, String>,
     ) {
-        if let Err(reason) = reply
-            && session.is_alive()
-        {
+        let uptime_ms = (History::now_ns() - session.machine.started_ns.get()) / 1_000_000;
+        let reason = match reply {
+            Err(reason) => reason,
+            // The node measures its uptime in whole milliseconds.
+            Ok(Reply::Error(text))
+                if text.starts_with(STARTUP_REFUSAL) && uptime_ms + 1 < NO_QUORUM_TIMEOUT_MS =>
+            {
+                text
+            }
+            Ok(_) => return,
+        };
+        if session.is_alive() {
             let node = session.machine.number;
             self.cluster
                 .report_violation(format!("{request} on node {node}: {reason}"));
