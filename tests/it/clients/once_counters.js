@@ -1,7 +1,7 @@
-// ioredis and node-redis at their defaults count with WITH ONCE on the node at argv[2], while that node is killed and
-// restarted. On the line "progress", says "running" once every writer has had two more acknowledgements. On "stop",
-// compares the counters with the acknowledgements. With --cluster, ioredis is a cluster client, with counters in many
-// slots.
+// ioredis and node-redis with their default retries count with WITH ONCE on the node at argv[2], while that node is
+// killed and restarted. On the line "progress", says "running" once every writer has had two more acknowledgements. On
+// "stop", compares the counters with the acknowledgements. With --cluster, ioredis is a cluster client, with counters
+// in many slots.
 
 const assert = require('node:assert/strict');
 const { createInterface } = require('node:readline');
@@ -43,7 +43,9 @@ function ioredisCluster() {
 }
 
 async function nodeRedis() {
-  const client = await createClient({ url: `redis://${host}:${port}` }).on('error', () => {}).connect();
+  // A killed process may accept one more connection. Version 5.9 ignores its loss during CLIENT SETINFO, and hangs.
+  const options = { url: `redis://${host}:${port}`, disableClientInfo: true };
+  const client = await createClient(options).on('error', () => {}).connect();
   const ways = {
     command: (key, once) => client.sendCommand([...once, 'INCR', key]),
     transaction: async (key, once) => {
