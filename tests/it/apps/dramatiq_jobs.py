@@ -105,7 +105,9 @@ def worker(servers):
 def survive():
     """All messages are confirmed when they are done."""
     submit_again(broker.client.connection_pool)
-    expect_survival("dramatiq", [worker([server]) for server in SERVERS], number.send)
+    commands = [worker([server]) for server in SERVERS]
+    # If the reply to a fetch is lost, its messages stay assigned to their worker until that exits.
+    expect_survival("dramatiq", commands, number.send, replace_when=lambda: not broker.client.llen("dramatiq:default"))
 
 
 def main():

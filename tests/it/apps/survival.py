@@ -10,7 +10,7 @@ import time
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from workers import PATIENCE_S, eventually, workers
+from workers import PATIENCE_S, end_all, eventually, workers
 
 # How long a job takes: enough that some are left when the node is killed.
 JOB_S = 0.02
@@ -37,9 +37,10 @@ def start_again(processes):
             processes[at] = process.again()
 
 
-def expect_survival(name, commands, submit, jobs=400, lost_max=0, may_end=False):
+def expect_survival(name, commands, submit, jobs=400, lost_max=0, may_end=False, replace_when=None):
     """Runs workers, and submits jobs. Whoever started this kills a node when it reads "kill", and
-    says so. At most `lost_max` jobs may be lost. Workers that `may_end` are started again."""
+    says so. At most `lost_max` jobs may be lost. Workers that `may_end` are started again.
+    Once `replace_when` returns true, a new worker replaces the others."""
     with tempfile.NamedTemporaryFile("r") as journal:
         os.environ["JOURNAL"] = journal.name
 
@@ -56,6 +57,14 @@ def expect_survival(name, commands, submit, jobs=400, lost_max=0, may_end=False)
             assert sys.stdin.readline() == "killed\n"
             for number in range(jobs // 2, jobs):
                 submit(number)
+            if replace_when:
+                eventually("the time to replace the workers", replace_when)
+                assert all(process.poll() is None for process in processes), "a worker ended"
+                end_all(processes)
+                processes[:] = [processes[0].again()]
+                # One more job, so that the new worker is not stopped during its startup.
+                submit(jobs)
+                jobs += 1
 
             def are_done():
                 if may_end:
