@@ -331,6 +331,10 @@ fn unconfirmed_pops_are_redelivered_after_a_crash_a_checkpoint_and_a_restart() {
         connection
             .send(b"CLIENT REPLY SKIP\r\nLPOP delivered\r\n")
             .unwrap();
+        drop(connection);
+        eventually("the pop without a reply to commit", || {
+            cluster.try_run(node, "EXISTS delivered") == Some(integer(0))
+        });
     }
     // Redelivery also keeps the order of several pops from one end.
     let pops = [&["LPOP list", "LMPOP 2 none list RIGHT"][..], &POPS].concat();
