@@ -9,6 +9,7 @@ has queries of its own, about its group.
 import argparse
 import hashlib
 import json
+import signal
 import subprocess
 import tempfile
 import time
@@ -43,6 +44,13 @@ FIRST_WRITES = [
     "XINFO STREAM a_x FULL",
     "HPEXPIRETIME a_ttl FIELDS 3 a d e",
 ]
+VERSION_3_SETTINGS = [
+    "CONFIG GET keyspace-scope",
+    "CONFIG GET min-durability",
+    "CONFIG GET pop-redelivery",
+    "CONFIG GET slot-move-pause-max",
+    "CONFIG GET slot-move-rate",
+]
 
 
 def query(client: Client, line: str, key: str = "") -> Query:
@@ -59,8 +67,27 @@ def keys_of(client: Client, db: int) -> list[Query]:
     return queries
 
 
+def version_3_queries(client: Client) -> list[Query]:
+    """The settings, and retries that must get their replies from the receipts."""
+    return [query(client, line) for line in VERSION_3_SETTINGS + workload.once_requests("a_")]
+
+
+def await_move(client: Client, move: int, phase: str) -> None:
+    def has_phase() -> bool:
+        return any(phase in one for one in client.call("RAFT", "MOVE", "STATUS", str(move)))
+
+    wait_for(f"a move in the phase {phase}", has_phase)
+
+
+def move_slots(client: Client, slots: str, target: int, phase: str = "done") -> int:
+    """Starts a move of slots that have one owner, waits for `phase`, and returns the move's id."""
+    move = client.call(*f"RAFT MOVE {slots} TO {target}".split())
+    await_move(client, move, phase)
+    return move
+
+
 def raft_index(client: Client, name: str) -> int:
-    return int(client.call("INFO", "raft").partition(f"raft_{name}_index:")[2].split()[0])
+    return int(client.info("raft", f"raft_{name}_index"))
 
 
 def await_groups(servers: list[Server], count: int) -> None:
@@ -70,6 +97,16 @@ def await_groups(servers: list[Server], count: int) -> None:
         return {"cluster_state:ok", f"cluster_groups:{count}", "cluster_unowned_keys:0"} <= {*lines}
 
     wait_for("settled groups", lambda: all(map(is_settled, servers)))
+
+
+def one_keyspace_contents(servers: list[Server]) -> list[list[Query]]:
+    """Under `keyspace-scope cluster`: the queries for any node, then those about each node's group."""
+    time.sleep(3)  # Every group mirrors the catalog.
+    clients = [server.connect() for server in servers]
+    queries = [query(clients[0], line) for line in CATALOG] + version_3_queries(clients[0])
+    queries += [*keys_of(clients[0], 1), *keys_of(clients[0], 0), query(clients[0], "DBSIZE")]
+    of_group = ["CLIENT SETNAME quorate-tool", "DBSIZE", "DEBUG DIGEST", "RESET"]
+    return [queries, *([query(client, line) for line in of_group] for client in clients)]
 
 
 @dataclass
@@ -88,21 +125,35 @@ class Release:
         return self.commit not in ("1d47c92", "1286908")
 
     @property
-    def has_archive(self) -> bool:
+    def has_version_3(self) -> bool:
         return self.has_version_2 and self.commit != "d9f6588"
 
+    @property
+    def has_shard_bugs(self) -> bool:
+        """See workload.py."""
+        return self.commit == "826ef0a"
+
+    def write_large_values(self, client: Client) -> None:
+        workload.oversized(client)
+        if self.has_version_3:
+            workload.large_collections(client)
+
     def write(self, client: Client, prefix: str) -> None:
-        workload.random_writes(client, prefix)
+        workload.random_writes(client, prefix, self.has_shard_bugs)
         workload.encodings(client, prefix)
-        workload.changed_results(client, prefix)
+        workload.changed_results(client, prefix, self.has_shard_bugs)
         if self.has_catalog:
             workload.version_1_features(client, prefix)
         if self.has_version_2:
             workload.version_2_features(client, prefix)
+        if self.has_version_3:
+            workload.version_3_features(client, prefix)
 
     def contents(self, client: Client) -> list[Query]:
         time.sleep(2)  # Active expiry removes the short-lived keys and fields.
         queries = [query(client, line) for line in CATALOG + FIRST_WRITES if self.has_catalog]
+        if self.has_version_3:
+            queries += version_3_queries(client)
         for db in reversed(range(15)):
             queries += [*keys_of(client, db), query(client, "DBSIZE")]
         return [*queries, query(client, "DEBUG DIGEST")]
@@ -138,13 +189,16 @@ class Release:
                 with self.server() as source:
                     source.start()
                     workload.replication_and_eviction(client, source.connect(), source.port)
-            workload.oversized(client)
+            self.write_large_values(client)
             self.write(client, "a_")
+            if self.has_version_3:
+                workload.undelivered_pops(client)
             if checkpoints:
                 # The transaction in the tail depends on a version and a tombstone in the checkpoint.
-                client.run("SAVE; DEL a_ids; APPEND a_text !; WATCH a_ids a_text; SAVE")
+                watched = "a_text" if self.has_shard_bugs else "a_ids a_text"
+                client.run(f"SAVE; DEL a_ids; APPEND a_text !; WATCH {watched}; SAVE")
                 client.run("MULTI; SPOP a_pop 3; EXEC")
-                workload.changed_results(client, "b_")
+                workload.changed_results(client, "b_", self.has_shard_bugs)
             queries = self.contents(client)
             if checkpoints:
                 server.stop()
@@ -166,7 +220,7 @@ class Release:
             wait_for("a leader", lambda: any(server.is_leader() for server in servers))
             servers.sort(key=lambda server: not server.is_leader())
             client = servers[0].connect()
-            workload.random_writes(client, "early")
+            workload.random_writes(client, "early", self.has_shard_bugs)
             client.run("SAVE; SET after 1")
             for server in servers[1:]:
                 server.kill()
@@ -181,7 +235,7 @@ class Release:
             client.run("SAVE")
             # A new leader keeps its log for a while, in case node 0 is still there.
             wait_for("a purged log", lambda: raft_index(client, "purged") >= applied)
-            workload.changed_results(client, "b_")
+            workload.changed_results(client, "b_", self.has_shard_bugs)
             self.pack("cluster", servers, self.contents(client))
 
     def witness(self) -> None:
@@ -222,6 +276,87 @@ class Release:
             workload.single_slot_writes(servers[2].connect(), "b_")
             self.pack_groups("groups", servers)
 
+    def start_one_keyspace(self, stack: ExitStack, settings: list[str]) -> list[Server]:
+        """Starts groups of one node with `keyspace-scope cluster`. Returns the nodes by group id."""
+        servers = self.start_cluster(stack, settings, "--groups", str(len(settings)))
+        await_groups(servers, len(servers))
+        servers.sort(key=lambda server: int(server.connect().info("cluster", "cluster_group")))
+        client = servers[0].connect()
+        client.run("CONFIG SET keyspace-scope cluster pop-redelivery yes")
+        workload.cross_group_writes(client, "a_")
+        workload.single_slot_writes(client, "a_")
+        return servers
+
+    def moved(self) -> None:
+        """Two groups are left of three, after finished and aborted moves and a forced recovery of
+        node 1. Node 0 has its whole log, and node 1 a checkpoint."""
+        with ExitStack() as stack:
+            servers = self.start_one_keyspace(stack, ["", "--log-backend fjall", ""])
+            _, second, third = (int(s.connect().info("cluster", "cluster_group")) for s in servers)
+            client = servers[0].connect()
+            move_slots(client, f"{third} 16383", 0)
+            wait_for("the retirement", lambda: client.call("RAFT", "RETIRE", str(third)))
+            servers.pop().stop()
+            await_groups(servers, 2)
+            client.run("SETRANGE {3}slow 300000 x; CONFIG SET slot-move-rate 1000")
+            move = move_slots(client, "1000 2000", second, "copying")
+            client.run("RAFT MOVE ABORT; DEL {3}slow; CONFIG SET slot-move-rate 50mb")
+            await_move(client, move, "aborted")
+            with self.server() as lost:  # A group of one node refuses a recovery.
+                lost.start("--join", servers[1].address)
+                lost.connect()
+            servers[1].recover()
+            await_groups(servers, 2)
+            move_slots(client, "1000 2000", second)
+            workload.cross_group_writes(servers[1].connect(), "b_")
+            servers[1].connect().run("SAVE")
+            workload.single_slot_writes(client, "b_")
+            move_slots(client, "9000 10000", 0)
+            await_groups(servers, 2)
+            self.pack("moved", servers, *one_keyspace_contents(servers))
+
+    def interrupted(self, checkpoints: bool) -> None:
+        """Two groups, killed with a move that is copying, an unconfirmed pop, and a transaction that
+        node 1 has committed and node 0 has only prepared. The replies are those after the release
+        has finished all three, on a copy of the directories."""
+        with ExitStack() as stack:
+            servers = self.start_one_keyspace(stack, ["", "--log-backend fjall"])
+            first, second, coordinator = (servers[node].connect() for node in (0, 1, 0))
+            decisions = ("cluster", "cluster_transaction_decisions")
+            wait_for("no decisions", lambda: second.info(*decisions) == "0")
+            first.run("SETRANGE {3}slow 300000 x; CONFIG SET slot-move-rate 1000")
+            move = move_slots(first, "0 2000", 8192, "copying")
+            stack.callback(workload.unconfirmed_pop(first, "{2}jobs").close)
+            servers[1].send_signal(signal.SIGSTOP)
+            coordinator.send("MSET", "a", "committed", "b", "committed")
+            wait_for("a lock", lambda: first.info("cluster", "cluster_locked_slots") == "1")
+            if checkpoints:
+                first.run("SAVE")
+            time.sleep(0.1)  # The request for the decision reaches node 1's socket.
+            assert first.call("LLEN", "{2}jobs") == 1
+            assert first.info("cluster", "cluster_owned_slots") == "0-8191"
+            servers[0].send_signal(signal.SIGSTOP)
+            servers[1].send_signal(signal.SIGCONT)
+            wait_for("the commit", lambda: second.call("GET", "a"))
+            if checkpoints:
+                second.run("SAVE")
+            for server in servers:
+                server.kill()
+                subprocess.run(["cp", "-a", server.directory, f"{server.directory}.killed"], check=True)
+
+            for server in servers:
+                server.start()
+            client = servers[0].connect()
+            client.run("CONFIG SET slot-move-rate 0")
+            await_move(client, move, "done")
+            wait_for("the redelivery", lambda: client.call("LLEN", "{2}jobs") == 3)
+            wait_for("the transaction", lambda: client.call("GET", "b"))
+            await_groups(servers, 2)
+            contents = one_keyspace_contents(servers)
+            for server in servers:
+                server.directory = Path(f"{server.directory}.killed")
+            self.pack(f"interrupted-{'checkpoint' if checkpoints else 'log'}", servers, *contents)
+
     def pack_groups(self, name: str, servers: list[Server]) -> None:
         time.sleep(3)  # Every group mirrors the catalog.
         clients = [server.connect() for server in servers]
@@ -236,13 +371,14 @@ class Release:
         with self.server(cores=3) as server:
             server.start()
             client = server.connect()
-            workload.oversized(client)
+            self.write_large_values(client)
             self.write(client, "base_")
             client.run("SAVE")
             server.stop()
             server.start("--archive-dir", f"{self.scratch}/archive/0", "--archive-every", "500ms")
             client = server.connect()
             self.write(client, "a_")
+            workload.undelivered_pops(client)
             queries = self.contents(client)
             server.stop()
         self.pack("archive", [], queries)
@@ -261,7 +397,8 @@ class Release:
             client.run("MSET a 1 b 2; RAFT MOVE 0 2000 TO 8192; MULTI; INCR a; INCR b; EXEC")
             workload.single_slot_writes(client, "b_")
             time.sleep(3)  # The move ends.
-            queries = [query(client, line) for line in CATALOG]
+            workload.receipts(client, "a_")
+            queries = [query(client, line) for line in CATALOG] + version_3_queries(client)
             queries += [*keys_of(client, 1), *keys_of(client, 0), query(client, "DBSIZE")]
             first.stop()
             second.stop()
@@ -295,7 +432,7 @@ def main() -> None:
     out.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         release = Release(args.commit, args.server, Path(scratch), out)
-        if release.has_archive:
+        if release.has_version_3:
             release.archive()
             release.archive_of_groups()
         if args.only_archives:
@@ -309,6 +446,10 @@ def main() -> None:
         if release.has_version_2:
             release.split()
             release.groups()
+        if release.has_version_3:
+            release.moved()
+            release.interrupted(checkpoints=False)
+            release.interrupted(checkpoints=True)
         release.dumps_and_surface()
         release.cluster()
         for backend in ("segment", "fjall"):

@@ -1,5 +1,6 @@
 """A release's server as a child process, and a minimal RESP2 client. Strings are Latin-1."""
 
+import re
 import socket
 import subprocess
 import time
@@ -65,6 +66,13 @@ class Client:
             raise OSError(f"{args[0]}: {reply['error']}")
         return reply
 
+    def info(self, section: str, field: str) -> str:
+        return re.findall(rf"(?m)^{field}:(.*)\r", self.call("INFO", section))[0]
+
+    def close(self) -> None:
+        self.replies.close()
+        self.socket.close()
+
     def run(self, script: str) -> None:
         """Runs commands separated by semicolons, one at a time. None may fail."""
         for line in script.split(";"):
@@ -110,6 +118,17 @@ class Server:
 
     def is_leader(self) -> bool:
         return "raft_role:leader" in Client(self.port).call("INFO", "raft")
+
+    def send_signal(self, number: int) -> None:
+        assert self.process
+        self.process.send_signal(number)
+
+    def recover(self) -> None:
+        """Restarts the node after a forced recovery."""
+        self.stop()
+        self.start("--cluster-recover", "--yes")
+        assert self.process and self.process.wait(TIMEOUT_S) == 0
+        self.start()
 
     def stop(self) -> None:
         if self.process:

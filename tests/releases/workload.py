@@ -1,4 +1,9 @@
-"""The writes in the fixtures. Each TTL ends during the run or centuries later."""
+"""The writes in the fixtures. Each TTL ends during the run or centuries later.
+
+With several shards, release 826ef0a has two bugs: WATCH of an absent key depends on thread timing,
+and a command that names a key twice in a transaction or script damages the next incremental
+checkpoint. `avoid_shard_bugs` leaves out both.
+"""
 
 import random
 import re
@@ -35,7 +40,12 @@ def sequence(pattern: str, count: int) -> str:
     return " ".join(pattern.replace("#", str(number)) for number in range(count))
 
 
-def random_writes(client: Client, prefix: str) -> None:
+def repeats_a_key(line: str, prefix: str) -> bool:
+    keys = [word for word in line.split() if word.startswith(prefix)]
+    return len(set(keys)) < len(keys)
+
+
+def random_writes(client: Client, prefix: str, avoid_shard_bugs: bool) -> None:
     """Every write command of the first release in random order, some in watched transactions."""
     rng = random.Random(prefix)
 
@@ -48,10 +58,20 @@ def random_writes(client: Client, prefix: str) -> None:
     writes = rng.sample(WRITES, len(WRITES))
     for start in range(0, len(writes), 24):
         lines = ["SET %s %v; RPUSH %l a %v %v; SADD %e 1 %v %v; HSET %h a %v; ZADD %z %n %v 1 a"] * 3
+        lines = [re.sub("%(.)", fill, line) for line in lines]
         for at in range(start, min(start + 24, len(writes)), 4):
-            group = writes[at : at + 4]
-            lines += ["WATCH %k", *group[:2], "MULTI", *group[2:], f"RPUSH {prefix} {at}", "EXEC"]
-        client.pipeline(re.sub("%(.)", fill, ";".join(lines)))
+            key, *group = (re.sub("%(.)", fill, line) for line in ["%k", *writes[at : at + 4]])
+            plain, queued = group[:2], group[2:]
+            if avoid_shard_bugs:
+                plain += [line for line in queued if repeats_a_key(line, prefix)]
+                queued = [line for line in queued if not repeats_a_key(line, prefix)]
+                # A key that always exists, and changes in one transaction out of four.
+                key = f"{prefix}:watched"
+                lines.append(f"INCR {key}")
+                if at % 16 == 0:
+                    plain.append(f"INCR {key}")
+            lines += [f"WATCH {key}", *plain, "MULTI", *queued, f"RPUSH {prefix} {at}", "EXEC"]
+        client.pipeline(";".join(lines))
 
 
 def encodings(client: Client, p: str) -> None:
@@ -70,7 +90,17 @@ def oversized(client: Client) -> None:
     client.call("MSET", "k" * 70000, "long key", "long value", "v" * 2700000 + "end")
 
 
-def changed_results(client: Client, p: str) -> None:
+def large_collections(client: Client) -> None:
+    """A value of each type above 128 KiB, which a snapshot writes in parts from 826ef0a on."""
+    item = "#" + "p" * 12000
+    client.run(f"""RPUSH large:list {sequence(item, 12)}; SADD large:set {sequence(item, 12)};
+        HSET large:hash {sequence(f"f# {item}", 12)}; ZADD large:zset {sequence(f"# {item}", 12)};
+        HPEXPIREAT large:hash {YEAR_2500_MS} FIELDS 1 f3;
+        {sequence(f"XADD large:stream 1-# f {item};", 12)} XGROUP CREATE large:stream g 0;
+        XREADGROUP GROUP g one COUNT 2 STREAMS large:stream >""")
+
+
+def changed_results(client: Client, p: str, avoid_shard_bugs: bool) -> None:
     """Each command whose result differs between releases (src/base/legacy/mod.rs)."""
     client.pipeline(f"""SADD {p}pop {sequence("#", 30)}; MULTI; PING; SPOP {p}pop 9; EXEC;
         SET {p}text abc; BITOP XOR {p}xor {p}text; SET {p}text new IFEQ abc; RPUSH {p}ids 2 1;
@@ -93,6 +123,8 @@ def changed_results(client: Client, p: str) -> None:
         WATCH {p}text; GETEX {p}text PERSIST; {commit("getex")};
         SELECT 2; SET {p}swap 1; SWAPDB 2 3; SELECT 3; WATCH {p}swap; {commit("swapdb")}; SELECT 0;
         SET {p}expired 1 PX 1""")
+    if avoid_shard_bugs:
+        return
     time.sleep(0.5)
     client.run(f"WATCH {p}expired; {commit('expired')}")
     # Expired but not yet removed, in a slot with a newer tombstone. Active expiry may win a try.
@@ -150,6 +182,64 @@ def version_2_features(client: Client, p: str) -> None:
         client.send("EVAL", count % step, "1", p + limit)
         assert "error" in client.read()
         client.call("CONFIG", "SET", limit, before)
+
+
+def version_3_features(client: Client, p: str) -> None:
+    """What release 826ef0a added, but for partitioning. Follows `encodings`."""
+    client.run(f"""CONFIG SET min-durability high pop-redelivery yes keyspace-scope cluster;
+        CONFIG SET slot-move-rate 50mb slot-move-pause-max 5000; LPOP {p}list 2; ZPOPMAX {p}zset;
+        BLMPOP 0 2 {p}absent {p}list RIGHT; INCRBYFLOAT {p}hex 0x1.8p1;
+        CLIENT NO-TOUCH on; APPEND {p}untouched v; CLIENT NO-TOUCH off;
+        WITH ONCE {p}expired-receipt 1 INCR {p}once""")
+    receipts(client, p)
+    # Its first write comes too late for a provisional script, so it is logged twice.
+    late = "for i = 1, 2.1e7 do end redis.call('INCR', KEYS[1])"
+    client.call("EVAL", late, "1", f"{p}late")
+
+
+def once_requests(p: str) -> list[str]:
+    """A command and a transaction under WITH ONCE. After `receipts`, they are retries."""
+    return f"""WITH ONCE {{{p}}}receipt1 600000 INCRBY {{{p}}}balance 5; MULTI; DECR {{{p}}}balance;
+        RPUSH {{{p}}}orders 17; WITH ONCE {{{p}}}receipt2 600000 EXEC""".split(";")
+
+
+def receipts(client: Client, p: str) -> None:
+    client.run(";".join(once_requests(p) * 2))
+    # WITH ONCE accepts at most 30 days.
+    for number in (1, 2):
+        client.run(f"PEXPIREAT {{{p}}}receipt{number} {YEAR_2500_MS}")
+
+
+def unconfirmed_pop(client: Client, key: str) -> Client:
+    """Pushes three elements, and pops two on a new connection that never reads, which it returns.
+    Needs `pop-redelivery yes`."""
+    client.run(f"RPUSH {key} a b c; SETRANGE {key}:filler 100000 x")
+    stalled = Client(client.socket.getpeername()[1])
+    stalled.socket.sendall(f"MGET {f'{key}:filler ' * 150}\r\nLPOP {key} 2\r\n".encode())
+    wait_for("the pop", lambda: client.call("LLEN", key) == 1)
+    client.run(f"DEL {key}:filler")
+    return stalled
+
+
+def undelivered_pops(client: Client) -> None:
+    """A pop that its node returns, and one that the leader redelivers and its node then cancels."""
+    unconfirmed_pop(client, "returned").close()
+    stalled = unconfirmed_pop(client, "redelivered")
+    wait_for("the return", lambda: client.call("LLEN", "returned") == 3)
+    wait_for("the redelivery", lambda: client.call("LLEN", "redelivered") == 3)
+    stalled.close()
+    time.sleep(0.5)  # The cancellation commits.
+
+
+def cross_group_writes(client: Client, p: str) -> None:
+    """Commands and transactions over all groups. Needs `keyspace-scope cluster`."""
+    keys, pairs = sequence(f"{p}m{{#}}", 4), sequence(f"{p}m{{#}} #", 4)
+    increments = sequence(f"INCR {p}m{{#}};", 4)
+    client.run(f"""SELECT 1; MSET {pairs}; FLUSHDB; SELECT 0; MSET {pairs}; DEL {keys};
+        MSETNX {pairs}; MSETNX {pairs}; WATCH {keys}; MULTI; {increments} EXEC;
+        WATCH {keys}; INCR {p}m{{0}}; MULTI; {increments} EXEC;
+        RPUSH {p}q{{0}} a b; BLPOP {p}q{{3}} {p}q{{0}} 0""")
+    receipts(client, p)
 
 
 def single_slot_writes(client: Client, p: str) -> None:

@@ -6,8 +6,8 @@ use super::binary::run_checked;
 use super::fixture::Fixture;
 use crate::kit::{Node, program};
 
-/// The folders in `tests/releases/` that have archives.
-const RELEASES: [&str; 1] = ["0.2.0"];
+/// The folders in `tests/releases/` that have archives. `0.2.0` is from a commit before release `826ef0a`.
+const RELEASES: [&str; 2] = ["0.2.0", "826ef0a"];
 
 #[test]
 fn an_archive_from_each_release_restores() {

@@ -13,13 +13,13 @@ const LOG_ONLY_NODE: usize = 2;
 
 /// A four-node cluster that runs the current build on a fixture's data directories. If the fixture has three nodes, the
 /// fourth starts empty.
-struct FixtureCluster {
-    cluster: Cluster,
-    fixture: Fixture,
+pub struct FixtureCluster {
+    pub cluster: Cluster,
+    pub fixture: Fixture,
 }
 
 impl FixtureCluster {
-    fn unpack(release: &str, name: &str) -> Option<FixtureCluster> {
+    pub fn unpack(release: &str, name: &str) -> Option<FixtureCluster> {
         let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[2, 1, 1, 3]);
         // `Cluster` assigns this port only inside a private network namespace.
         if !cluster.address(0).ends_with(":7001") {
@@ -33,7 +33,7 @@ impl FixtureCluster {
         Some(FixtureCluster { cluster, fixture })
     }
 
-    fn start(&mut self, nodes: &[usize]) {
+    pub fn start(&mut self, nodes: &[usize]) {
         let count = self.fixture.expected.nodes.len();
         for &node in nodes {
             let address = &self.fixture.expected.nodes[node % count].address;
@@ -51,7 +51,7 @@ impl FixtureCluster {
 
     /// Connects once the node has caught up, and so answers from its own data instead of forwarding requests to the
     /// leader.
-    fn connect(&self, node: usize) -> Connection {
+    pub fn connect(&self, node: usize) -> Connection {
         self.cluster
             .poll_until_some("the node to catch up", |cluster| {
                 let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
@@ -60,7 +60,7 @@ impl FixtureCluster {
         self.cluster.connect(node)
     }
 
-    fn verify(&self, nodes: &[usize]) {
+    pub fn verify(&self, nodes: &[usize]) {
         for &node in nodes {
             self.fixture.verify(&mut self.connect(node));
         }
@@ -138,8 +138,8 @@ fn an_earlier_releases_cluster_with_zones_and_a_witness_starts() {
 
 /// Starts the cluster of the fixture `name`, whose slots are divided between several Raft groups. Checks that every
 /// node serves the keys of all groups, both before and after the current build writes a checkpoint.
-fn expect_multi_group_fixture_loads(name: &str) {
-    for release in &RELEASES[2..] {
+fn expect_multi_group_fixture_loads(releases: &[&str], name: &str) {
+    for release in releases {
         let Some(mut nodes) = FixtureCluster::unpack(release, name) else {
             return;
         };
@@ -169,10 +169,49 @@ fn expect_multi_group_fixture_loads(name: &str) {
 
 #[test]
 fn an_earlier_releases_cluster_that_was_split_into_groups_starts() {
-    expect_multi_group_fixture_loads("split");
+    expect_multi_group_fixture_loads(&RELEASES[2..], "split");
 }
 
 #[test]
 fn an_earlier_releases_cluster_bootstrapped_with_several_groups_starts() {
-    expect_multi_group_fixture_loads("groups");
+    expect_multi_group_fixture_loads(&RELEASES[2..], "groups");
+}
+
+#[test]
+fn an_earlier_releases_cluster_with_moved_slots_and_retired_and_recovered_groups_starts() {
+    expect_multi_group_fixture_loads(&RELEASES[3..], "moved");
+}
+
+#[test]
+fn an_earlier_releases_interrupted_slot_move_transaction_and_pop_are_finished() {
+    for release in &RELEASES[3..] {
+        for name in ["interrupted-log", "interrupted-checkpoint"] {
+            let Some(mut nodes) = FixtureCluster::unpack(release, name) else {
+                return;
+            };
+            nodes.start(&[0, 1]);
+            for (node, line, reply) in [
+                (0, "GET b", bulk("committed")),
+                (0, "LLEN {2}jobs", integer(3)),
+                // The recorded rate keeps the move from ending.
+                (1, "CONFIG SET slot-move-rate 0", ok()),
+            ] {
+                nodes.cluster.poll_until_some(line, |cluster| {
+                    cluster.try_run(node, line).filter(|found| *found == reply)
+                });
+            }
+            nodes.cluster.poll_until_some("the move to end", |cluster| {
+                let has_ended = |node| cluster.info_field(node, "cluster", "cluster_moves") == "0";
+                let slots = cluster.info_field(0, "cluster", "cluster_owned_slots");
+                (slots == "2001-8191" && (0..2).all(has_ended)).then_some(())
+            });
+            crate::groups::await_groups(&nodes.cluster, 2);
+            nodes.verify(&[0, 1]);
+            for node in 0..2 {
+                nodes
+                    .fixture
+                    .verify_group_keys(node, &mut nodes.connect(node));
+            }
+        }
+    }
 }

@@ -15,4 +15,4 @@ mod surface;
 pub use binary::release_binary;
 
 /// The commit hashes of the releases, oldest first.
-pub const RELEASES: [&str; 3] = ["1d47c92", "1286908", "d9f6588"];
+pub const RELEASES: [&str; 4] = ["1d47c92", "1286908", "d9f6588", "826ef0a"];

@@ -41,7 +41,17 @@ fn subfolders(folder: &Path) -> BTreeSet<String> {
 #[test]
 #[ignore = "long: builds release d9f6588"]
 fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_release_d9f6588() {
-    let old = release_binary("d9f6588");
+    check_ids_change_feeds_and_backups("d9f6588");
+}
+
+#[test]
+#[ignore = "long: builds release 826ef0a"]
+fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_release_826ef0a() {
+    check_ids_change_feeds_and_backups("826ef0a");
+}
+
+fn check_ids_change_feeds_and_backups(release: &str) {
+    let old = release_binary(release);
     let mut cluster = Cluster::on_loopback(7, 1, &["--change-feed-size", "1mb"])
         .with_cores(&[1, 2, 1, 2, 1, 1, 1]);
     cluster.set_program(old.clone());
@@ -109,8 +119,10 @@ fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_releas
 }
 
 /// Follows the manual: upgrades all nodes with the version held back, rolls two back, and finishes the upgrade.
-fn upgrade_with_a_rollback(cluster: &mut Cluster, old: &Path) {
+fn upgrade_with_a_rollback(cluster: &mut Cluster, old: &Path, old_version: u64) {
     let new = program();
+    let version_max = old_version.to_string();
+    let hold_back: &[&str] = &["--cluster-version-max", &version_max];
     let versions = |cluster: &Cluster| {
         BTreeSet::from_iter((0..6).map(|node| cluster.raft_number(node, "raft_cluster_version")))
     };
@@ -130,14 +142,7 @@ fn upgrade_with_a_rollback(cluster: &mut Cluster, old: &Path) {
         expect_exit(&run_tool(cluster, new, &line), 0, &[]);
         cluster.kill(node);
         cluster.set_program(binary.into());
-        cluster.start(
-            node,
-            if node == 3 {
-                &["--cluster-version-max", "2"]
-            } else {
-                &[]
-            },
-        );
+        cluster.start(node, if node == 3 { hold_back } else { &[] });
         await_groups(cluster, 2);
         eventually("a mixed cluster is healthy", || {
             let health = cluster.connect(3).run("INFO health").text();
@@ -150,7 +155,7 @@ fn upgrade_with_a_rollback(cluster: &mut Cluster, old: &Path) {
         std::thread::sleep(Duration::from_millis(
             2 * quorate::base::limits::VERSION_POLL_MS,
         ));
-        assert_eq!(versions(cluster).last(), Some(&2));
+        assert_eq!(versions(cluster).last(), Some(&old_version));
     }
     assert_eq!(
         cluster.connect(3).run("CONFIG SET cluster-version-max 0"),
@@ -164,7 +169,17 @@ fn upgrade_with_a_rollback(cluster: &mut Cluster, old: &Path) {
 #[test]
 #[ignore = "long: builds release d9f6588"]
 fn a_partitioned_upgrade_from_d9f6588_under_load_can_be_held_back_and_keeps_every_write() {
-    let old = release_binary("d9f6588");
+    check_held_back_upgrade_under_load("d9f6588", 2);
+}
+
+#[test]
+#[ignore = "long: builds release 826ef0a"]
+fn a_partitioned_upgrade_from_826ef0a_under_load_can_be_held_back_and_keeps_every_write() {
+    check_held_back_upgrade_under_load("826ef0a", 3);
+}
+
+fn check_held_back_upgrade_under_load(release: &str, cluster_version: u64) {
+    let old = release_binary(release);
     let mut cluster = Cluster::on_loopback(6, 1, &[]).with_cores(&[1, 2, 1, 2, 1, 1]);
     cluster.set_program(old.clone());
     cluster.bootstrap(3);
@@ -179,7 +194,7 @@ fn a_partitioned_upgrade_from_d9f6588_under_load_can_be_held_back_and_keeps_ever
         });
         // Stop the clients even if the upgrade panics.
         let upgraded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            upgrade_with_a_rollback(&mut cluster, &old)
+            upgrade_with_a_rollback(&mut cluster, &old, cluster_version)
         }));
         run.stopping.store(true, Ordering::SeqCst);
         upgraded.unwrap();

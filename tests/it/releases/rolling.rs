@@ -168,6 +168,12 @@ fn an_upgrade_from_d9f6588_with_rollbacks_and_a_split_keeps_every_write() {
     check_rolling_upgrade_from("d9f6588");
 }
 
+#[test]
+#[ignore = "long: builds release 826ef0a"]
+fn an_upgrade_from_826ef0a_with_rollbacks_and_a_split_keeps_every_write() {
+    check_rolling_upgrade_from("826ef0a");
+}
+
 fn check_rolling_upgrade_from(release: &str) {
     let (old, new) = (&*release_binary(release), program());
     let mut cluster = MixedVersionCluster {

@@ -23,6 +23,11 @@ mod examples_1286908;
 #[path = "../../releases/d9f6588/examples/mod.rs"]
 mod examples_d9f6588;
 
+#[rustfmt::skip]
+#[allow(warnings, clippy::all)]
+#[path = "../../releases/826ef0a/examples/mod.rs"]
+mod examples_826ef0a;
+
 /// Asserts that `exists` holds for each item of `kind` (`command`, `setting`, `flag` or `route`) in every release's
 /// `surface.txt`, which lists that release's public interface.
 fn expect_released_items_exist(kind: &str, mut exists: impl FnMut(&str) -> bool) {
