@@ -20,3 +20,4 @@ pub mod slot;
 pub mod slot_owners;
 pub mod slot_set;
 pub(crate) mod sync;
+pub(crate) mod tombstones;

@@ -130,6 +130,8 @@ pub use script_stop::{LongScript, RERUN, may_be_provisional, script_fingerprint}
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,
 };
+#[cfg(test)]
+pub(crate) use syntax::random::random_request;
 pub use table::{by_id, by_name, public_commands, table};
 pub use transaction::{
     CATALOG_CHANGE_ID, DIGEST_ID, ERROR_REPLY_ID, EXEC_ID, EXEC_SPEC, KEY_VERSION_ID,

@@ -5,9 +5,11 @@
 //! are moved into one keyspace while it runs, and moved back afterwards. A command whose keys are known only at run
 //! time accesses the other shards itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
 
+use std::collections::BTreeMap;
+
 use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::version;
-use crate::data::keyspace::LentKey;
+use crate::data::keyspace::LoanKey;
 use crate::data::value::{DIGEST_BYTES, Digest};
 use crate::net::resp::{Args, Reply, parse_int};
 
@@ -17,9 +19,6 @@ use super::families::pubsub::Fanout;
 use super::runner::{Listener, run_with_owned_reply};
 use super::spec::{Combine, KeyScope, Route, Spec};
 use super::transaction::for_each_db_key;
-
-/// A database, a key, and the key's shard.
-type KeyLocation = (u8, Vec<u8>, usize);
 
 /// Runs a nested command; `context` is that of the outer command. The reply and the data changes do not depend on the
 /// number of shards. `listener` is notified of the changes once for each shard that the command runs on.
@@ -73,37 +72,35 @@ pub fn run_nested(
             combine_replies(combine, replies.collect(), &mut Rng::new(seed))
         }
         _ => {
-            let mut locations: Vec<KeyLocation> = Vec::new();
+            let (mut first, mut remote_keys) = (None, BTreeMap::<_, Vec<_>>::new());
             let catalog = context.latest_catalog();
             let scope = for_each_db_key(catalog, spec, db, args, &mut |db, key| {
-                locations.push((db, key.to_vec(), shard_of(slot_of(key), shards)));
+                let shard = shard_of(slot_of(key), shards);
+                if shard != *first.get_or_insert(shard) {
+                    remote_keys
+                        .entry(shard)
+                        .or_default()
+                        .push(LoanKey::new(db, key));
+                }
             });
-            let first = locations
-                .first()
-                .map_or(context.shard, |location| location.2);
-            context.on_shard(first, |context| match scope {
-                KeyScope::Named => with_keys_on_this_shard(context, &locations, run),
+            context.on_shard(first.unwrap_or(context.shard), |context| match scope {
+                KeyScope::Named => with_borrowed_keys(context, remote_keys, run),
                 KeyScope::Slot | KeyScope::All => run(context),
             })
         }
     }
 }
 
-/// Runs `action` with these keys moved into the context's keyspace, and without access to other keyspaces.
-fn with_keys_on_this_shard<R>(
+/// Runs `action` with these keys of other shards in the context's keyspace, and without access to other keyspaces.
+fn with_borrowed_keys<R>(
     context: &mut Context<'_>,
-    locations: &[KeyLocation],
+    keys_by_shard: BTreeMap<usize, Vec<LoanKey>>,
     action: impl FnOnce(&mut Context<'_>) -> R,
 ) -> R {
-    let local_shard = context.shard;
-    let remote = || {
-        locations
-            .iter()
-            .filter(|location| location.2 != local_shard)
-    };
-    for (db, key, shard) in remote() {
-        LentKey::take_from(&mut context.other_keyspaces[*shard], *db, key)
-            .put_into(context.keyspace);
+    let mut loans = Vec::with_capacity(keys_by_shard.len());
+    for (shard, keys) in keys_by_shard {
+        let loan = context.other_keyspaces[shard].lend(keys);
+        loans.push((shard, context.keyspace.attach_loan(loan)));
     }
     let result = action(&mut Context {
         keyspace: context.keyspace,
@@ -114,9 +111,8 @@ fn with_keys_on_this_shard<R>(
         rng: context.rng,
         ..*context
     });
-    for (db, key, shard) in remote() {
-        LentKey::take_from(context.keyspace, *db, key)
-            .put_into(&mut context.other_keyspaces[*shard]);
+    for (shard, loan) in loans {
+        context.other_keyspaces[shard].take_back(context.keyspace.detach_loan(loan));
     }
     result
 }

@@ -21,6 +21,9 @@
 //! The `since` field of an argument is omitted. Clients use it only to hide arguments that are newer than the server,
 //! and this server has no such arguments.
 
+#[cfg(test)]
+pub mod random;
+
 use std::collections::HashMap;
 use std::sync::LazyLock;
 

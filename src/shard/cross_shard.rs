@@ -1,4 +1,4 @@
-//! Cross-shard commands, which run in one of two ways. Either the shards *lend* their keys, that is, move them to a
+//! Cross-shard commands, which run in one of two ways. Either the shards *lend* the slots of its keys to a
 //! coordinator shard for the duration of the command (a *loan*). Or, as for `FLUSHALL` and `DBSIZE`, every shard runs
 //! the command on its own keyspace.
 
@@ -8,17 +8,14 @@ use crate::command::{
     CATALOG_CHANGE_ID, Combine, KeyScope, Rng, Route, combine_replies, for_each_db_key, mutation,
     run_with_owned_reply,
 };
-use crate::data::keyspace::{Keyspace, LentKey};
+use crate::data::keyspace::{Keyspace, LoanKey};
 use crate::net::resp::{Args, Reply};
 
 use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
 use super::gathered::can_run_on_any_shard;
-use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
+use super::loan::{Loan, LoanId, ShardMessage};
 use super::recording_host::RecordingHost;
 use super::worker::{Shard, StepOutcome};
-
-/// A key and its database.
-type DbKey = (u8, Vec<u8>);
 
 impl Shard {
     /// Runs this shard's next step of a command whose keys span shards or are known only when it is applied.
@@ -44,7 +41,7 @@ impl Shard {
             return self.run_on_all_keyspaces(command, host);
         }
         let (mut involved, mut first) = (ShardSet::default(), None);
-        let (mut local_keys, mut keys): (Vec<DbKey>, u64) = (Vec::new(), 0);
+        let (mut local_keys, mut keys): (Vec<LoanKey>, u64) = (Vec::new(), 0);
         let (db, catalog) = (command.header.db, &self.catalog);
         let scope = for_each_db_key(catalog, command.spec, db, args, &mut |db, key| {
             let shard = shard_of(slot_of(key), self.shards);
@@ -52,7 +49,7 @@ impl Shard {
             first.get_or_insert(shard);
             keys += 1;
             if shard == self.id {
-                local_keys.push((db, key.to_vec()));
+                local_keys.push(LoanKey::new(db, key));
             }
         });
         host.charge_work_ns(keys * CROSS_SHARD_KEY_NS);
@@ -72,9 +69,11 @@ impl Shard {
         if !involved.contains(self.id) {
             return StepOutcome::Done;
         }
-        if !self.lent_keys.is_empty()
+        if self.keyspace.has_lent_slots()
             && (scope > KeyScope::Named
-                || local_keys.iter().any(|key| self.lent_keys.contains(key)))
+                || local_keys
+                    .iter()
+                    .any(|key| self.keyspace.is_slot_lent(key.slot())))
         {
             return StepOutcome::Stalled;
         }
@@ -89,14 +88,7 @@ impl Shard {
             let empty = Keyspace::new(0);
             Loan::Keyspace(Box::new(std::mem::replace(&mut self.keyspace, empty)))
         } else {
-            let mut lent: Vec<LentKey> = Vec::new();
-            for key in local_keys {
-                if !self.lent_keys.contains(&key) {
-                    lent.push(LentKey::take_from(&mut self.keyspace, key.0, &key.1));
-                    self.lent_keys.insert(key);
-                }
-            }
-            Loan::Keys(lent)
+            Loan::Slots(self.keyspace.lend(local_keys))
         };
         host.send(
             coordinator,
@@ -110,7 +102,7 @@ impl Shard {
         StepOutcome::Done
     }
 
-    /// Runs a cross-shard command once all its loans have arrived, then returns the keys.
+    /// Runs a cross-shard command once all its loans have arrived, then returns them.
     fn run_as_coordinator(
         &mut self,
         command: &Command<'_>,
@@ -123,29 +115,22 @@ impl Shard {
         let loans = self.loans.remove(&command.id).unwrap_or_default();
         let lenders = loans.iter().map(|loan| (loan.0, loan.2)).collect();
         self.waiting.set_lenders(lenders);
-        let mut borrowed: Vec<(usize, Vec<DbKey>)> = Vec::new();
+        let mut borrowed = Vec::with_capacity(loans.len());
         for (from, loan, _) in loans {
-            let Loan::Keys(lent) = loan else { continue };
-            let mut names = Vec::with_capacity(lent.len());
-            for lent_key in lent {
-                names.push((lent_key.db, lent_key.key.clone()));
-                lent_key.put_into(&mut self.keyspace);
-            }
-            borrowed.push((from, names));
+            let Loan::Slots(loan) = loan else {
+                unreachable!("shard {from} lent its keyspace for a command that names its keys");
+            };
+            borrowed.push((from, self.keyspace.attach_loan(loan)));
         }
         self.execute(command, &mut [], host);
         let update = self.waiting.take_update();
-        for (from, names) in borrowed {
-            let lent = names
-                .into_iter()
-                .map(|(db, key)| LentKey::take_from(&mut self.keyspace, db, &key))
-                .collect();
+        for (from, loan) in borrowed {
             host.send(
                 from,
                 ShardMessage::Return {
                     id: command.id,
                     through: command.id,
-                    loan: Loan::Keys(lent),
+                    loan: Loan::Slots(self.keyspace.detach_loan(loan)),
                     update: update.clone(),
                 },
             );
@@ -153,16 +138,11 @@ impl Shard {
         StepOutcome::Done
     }
 
-    /// Takes back the keys, or the keyspace, that this shard lent for command `id`. If it lent its keyspace, the
+    /// Takes back the slots, or the keyspace, that this shard lent for command `id`. If it lent its keyspace, the
     /// coordinator has already run all commands up to `through` on it.
     pub(super) fn restore_lent_data(&mut self, id: LoanId, through: LoanId, loan: Loan) {
         match loan {
-            Loan::Keys(lent) => {
-                for lent_key in lent {
-                    self.lent_keys.remove(&KeyRef(lent_key.db, &lent_key.key));
-                    lent_key.put_into(&mut self.keyspace);
-                }
-            }
+            Loan::Slots(loan) => self.keyspace.take_back(loan),
             Loan::Keyspace(keyspace) => {
                 self.keyspace = *keyspace;
                 self.skip_commands_through = Some(through);
@@ -193,7 +173,7 @@ impl Shard {
         };
         if combine == Combine::ShardInCursor {
             if shard_for_cursor(args) == self.id {
-                if !self.lent_keys.is_empty() {
+                if self.keyspace.has_lent_slots() {
                     return StepOutcome::Stalled;
                 }
                 self.execute(command, &mut [], host);
@@ -208,8 +188,8 @@ impl Shard {
             }
             return StepOutcome::Done;
         }
-        // Wait for lent keys to come back. Otherwise the command would miss them, or they would reappear after a flush.
-        if !self.lent_keys.is_empty() {
+        // Wait for lent slots. Otherwise the command would miss their keys, or those would reappear after a flush.
+        if self.keyspace.has_lent_slots() {
             return StepOutcome::Stalled;
         }
         if super::unowned::needs_finished_key_drop(command.spec)

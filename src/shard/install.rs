@@ -27,7 +27,7 @@ impl Shard {
     /// Drops the old keyspace and blocks all work. Does nothing if already started, or while another shard has borrowed
     /// some of this shard's keys for a cross-shard command: those old keys would be returned into the new keyspace.
     pub(super) fn start_snapshot_install(&mut self) {
-        if self.is_installing_snapshot || !self.lent_keys.is_empty() {
+        if self.is_installing_snapshot || self.keyspace.has_lent_slots() {
             return;
         }
         self.is_installing_snapshot = true;

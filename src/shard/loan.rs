@@ -1,10 +1,10 @@
-//! Messages between shards, and *loans*: keys that a participant shard moves to the coordinator shard for the duration
+//! Messages between shards, and *loans*: data that a participant shard moves to the coordinator shard for the duration
 //! of a cross-shard command.
 
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
-use crate::data::keyspace::{Keyspace, LentKey};
+use crate::data::keyspace::{Keyspace, SlotLoan};
 use crate::net::resp::Reply;
 
 use super::delivery::CommandId;
@@ -14,20 +14,10 @@ use super::waiting::{WaitMessage, WaitUpdate};
 /// Identifies a loan by the command that needs it.
 pub type LoanId = CommandId;
 
-/// A database number and a key slice, for lookups in the set of lent keys without copying the key.
-#[derive(Hash)]
-pub(super) struct KeyRef<'k>(pub u8, pub &'k [u8]);
-
-impl hashbrown::Equivalent<(u8, Vec<u8>)> for KeyRef<'_> {
-    fn equivalent(&self, key: &(u8, Vec<u8>)) -> bool {
-        self.0 == key.0 && self.1 == key.1
-    }
-}
-
 /// The data that a participant moves to the coordinator.
 pub enum Loan {
-    /// The participant's keys that appear in the command's arguments.
-    Keys(Vec<LentKey>),
+    /// The participant's slots in which the command names a key.
+    Slots(SlotLoan),
     /// The participant's entire keyspace, for a command that may touch any key.
     Keyspace(Box<Keyspace>),
 }

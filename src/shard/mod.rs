@@ -6,19 +6,30 @@
 //! its own *worklist* (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
 //! - **As subrequests** (`subrequests.rs`): each shard runs the command on its own keys, if the effect on one key does
 //!   not depend on the others. This covers `MGET`, `MSET`, `DEL` and most transactions.
-//! - **On lent keys** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
-//!   they move the keys to one shard, the coordinator, and get them back afterwards. Such a move is a *loan*.
+//! - **On lent slots** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
+//!   they hand the slots of those keys to one shard, the coordinator, and get them back afterwards. That is a *loan*.
 //! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. The other shards lend their entire
 //!   keyspaces, which moves only a pointer, and serve nothing meanwhile. Consecutive scripts share one such loan.
 //!
 //! Invariants
 //! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the
 //!   command. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
-//! - While a key is lent, later deliveries and reads that touch it wait. A read that bypasses the log also waits for
-//!   commands that run as subrequests (`router.rs`). So a cross-shard command is atomic for every reader.
+//! - While a slot is lent, later commands and reads of any key in it wait. A read that bypasses the log also waits
+//!   for commands that run as subrequests (`router.rs`). So a cross-shard command is atomic for every reader.
 //! - While another node's checkpoint is being installed, all work waits until every shard has loaded its part. No
 //!   client sees the new state of one shard and then the old state of another.
 //! - This module does not depend on Raft or sockets.
+//!
+//! Besides its own keys and its log entry, a command can observe this replicated state. New state must fit one of
+//! these rows, or thread timing decides the command's result.
+//!
+//! | state | belongs to | kept in log order by |
+//! |---|---|---|
+//! | the tombstone, which is an absent key's version | a slot | the loan, which carries it |
+//! | other keys of a slot (`SORT BY`, confined scripts) | a slot | waiting until the shard has no slot lent |
+//! | any other key, key counts | a keyspace | the same on every shard, which then runs the command or lends its keyspace |
+//! | unconfirmed pops | the shard that ran the pop | reading them only on all keyspaces |
+//! | the catalog, the last flush or `SWAPDB`, cancelled pops | every shard, as a copy | changing all copies at one log position |
 //!
 //! Routing requests to shards, and replies back to clients, is done in `node/`.
 

@@ -87,7 +87,7 @@ pub(super) enum WorkKind {
         start: u32,
         end: u32,
     },
-    /// The shard lends (temporarily moves) its keys to `coordinator`, or runs the command if it is the coordinator.
+    /// The shard lends the slots of its keys to `coordinator`, or runs the command if it is the coordinator.
     Loan { coordinator: u8 },
     /// A script whose declared keys are all in one slot, which shard `home` owns. `name` indexes the plan's scripts.
     Script { name: u32, home: u8 },

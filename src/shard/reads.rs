@@ -1,6 +1,6 @@
 //! Direct reads, which bypass the log. Such a read waits until the shard has passed its *fence*: the id of the last
 //! *delivery* (a committed entry, or ordered reads) that must be applied first, so that multi-shard commands appear
-//! atomic (`router.rs`). A read also waits while any of its keys is *lent*: moved to another shard for a cross-shard
+//! atomic (`router.rs`). A read also waits while any of its slots is *lent* to another shard for a cross-shard
 //! command.
 
 use super::delivery::Caller;
@@ -9,7 +9,7 @@ use super::ownership::{Decline, placement_of};
 use super::router::Fences;
 use super::worker::Shard;
 
-/// A direct read that waits for a fence or a lent key.
+/// A direct read that waits for a fence or a lent slot.
 pub(super) struct DeferredRead {
     origin: usize,
     caller: Caller,
@@ -56,7 +56,7 @@ impl Shard {
             .push_back((self.fences.get(self.id), read));
     }
 
-    /// Runs a direct read immediately, or defers it until its fence is passed and none of its keys is lent.
+    /// Runs a direct read immediately, or defers it until its fence is passed and none of its slots is lent.
     pub fn read(
         &mut self,
         origin: usize,
@@ -82,8 +82,8 @@ impl Shard {
         }
     }
 
-    /// Runs the reads that were waiting for lent keys, if those keys have been returned.
-    pub(super) fn run_reads_awaiting_lent_keys(&mut self, now_ms: u64, host: &mut impl Host) {
+    /// Runs the reads that were waiting for lent slots, if those have been returned.
+    pub(super) fn run_reads_awaiting_lent_slots(&mut self, now_ms: u64, host: &mut impl Host) {
         for _ in 0..self.held_reads.len() {
             if let Some(read) = self.held_reads.pop_front() {
                 self.read_past_fence(read.origin, read.caller, &read.bytes, now_ms, host);
@@ -100,7 +100,7 @@ impl Shard {
         now_ms: u64,
         host: &mut impl Host,
     ) {
-        if !self.can_read_any_key() && self.touches_lent_key(bytes) {
+        if !self.can_read_any_key() && self.touches_lent_slot(bytes) {
             self.held_reads.push_back(DeferredRead {
                 origin,
                 caller,

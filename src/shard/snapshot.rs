@@ -54,7 +54,7 @@ impl Shard {
     /// starts nothing, while another shard has borrowed some of this shard's keys, because the snapshot must include
     /// them.
     pub(super) fn start_snapshot(&mut self, delivery: &Delivery) -> bool {
-        if !self.lent_keys.is_empty() {
+        if self.keyspace.has_lent_slots() {
             return false;
         }
         if let (Some(sink), None) = (&delivery.snapshot_sink, &self.snapshot) {

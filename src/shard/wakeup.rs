@@ -73,7 +73,7 @@ impl Shard {
         }
         if self.is_installing_snapshot
             || self.suspended_by.is_some()
-            || self.lent_keys.contains(&key)
+            || self.keyspace.is_in_lent_slot(&key.1)
         {
             return self.waiting.unchecked_keys.push(key);
         }

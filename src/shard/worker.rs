@@ -1,5 +1,5 @@
 //! The shard and its queue of *deliveries*: committed log entries, and reads ordered between them. Deliveries run in
-//! order, and stall while they need keys that are *lent*: moved to another shard for a cross-shard command.
+//! order, and stall while they need slots that are *lent* to another shard for a cross-shard command.
 //!
 //! The queue is bounded by what connections may submit, and by back-pressure on applying the log. A log entry counts
 //! towards the back-pressure limit until every shard has dropped its payload, so nothing may keep a slice of the
@@ -10,8 +10,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use foldhash::HashMap;
-use foldhash::fast::RandomState;
-use hashbrown::HashSet;
 
 use crate::base::clock;
 use crate::base::config::EvictionOrder;
@@ -32,7 +30,7 @@ use crate::rt::allocator;
 use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::GatheredKeyspaces;
-use super::loan::{KeyRef, Loan, LoanId, ShardMessage};
+use super::loan::{Loan, LoanId, ShardMessage};
 use super::reads::DeferredRead;
 use super::router::Fences;
 use super::snapshot::RunningSnapshot;
@@ -59,12 +57,10 @@ pub struct Shard {
     pub(super) cursor: DeliveryCursor,
     /// The log index up to which this shard has applied all entries.
     pub(super) applied_index: u64,
-    /// The keys that this shard has lent to other shards, each with its database.
-    pub(super) lent_keys: HashSet<(u8, Vec<u8>), RandomState>,
     /// The command that blocks the whole shard: another shard has borrowed the entire keyspace to run it, or it runs on
     /// every shard.
     pub(super) suspended_by: Option<LoanId>,
-    /// The keys or keyspaces (*loans*) that other shards have lent to this one, by the command that needs them. Each
+    /// The slots or keyspaces (*loans*) that other shards have lent to this one, by the command that needs them. Each
     /// comes with the id of the lending shard and whether that shard has blocked clients.
     pub(super) loans: HashMap<LoanId, Vec<(usize, Loan, bool)>>,
     /// Set while this shard has borrowed the keyspaces of all other shards, for consecutive commands that may touch any
@@ -84,7 +80,7 @@ pub struct Shard {
     pub(super) complete_results: VecDeque<Vec<SubrequestResults>>,
     /// Caches which scripts access only the slot of their declared keys, and so can run on a single shard.
     pub(super) confinement_cache: ConfinementCache,
-    /// Reads that bypass the log and wait for a lent key.
+    /// Reads that bypass the log and wait for a lent slot.
     pub(super) held_reads: VecDeque<DeferredRead>,
     /// Reads that bypass the log and wait for a delivery, each with the id of the delivery that must finish first (the
     /// read's *fence*).
@@ -168,7 +164,6 @@ impl Shard {
             deliveries: VecDeque::new(),
             cursor: DeliveryCursor::default(),
             applied_index: 0,
-            lent_keys: HashSet::default(),
             suspended_by: None,
             loans: HashMap::default(),
             gathered_keyspaces: None,
@@ -237,10 +232,10 @@ impl Shard {
         self.is_interrupted
     }
 
-    /// Whether a read of any key can run immediately: no key is lent and the shard is not suspended.
+    /// Whether a read of any key can run immediately: no slot is lent and the shard is not suspended.
     #[inline]
     pub fn can_read_any_key(&self) -> bool {
-        self.lent_keys.is_empty() && !self.is_suspended()
+        !self.keyspace.has_lent_slots() && !self.is_suspended()
     }
 
     /// Whether a cross-shard command has suspended this shard, in which case another shard may hold its keyspace.
@@ -311,7 +306,7 @@ impl Shard {
     /// Reports the digest (checksum) of the keys in `slice`, for comparison between replicas. Returns false while keys
     /// are lent, since the digest must include them.
     fn report_digest(&mut self, index: u64, slice: ScanOrderRange, host: &mut impl Host) -> bool {
-        if !self.lent_keys.is_empty() {
+        if self.keyspace.has_lent_slots() {
             return false;
         }
         let started = Instant::now();
@@ -477,10 +472,10 @@ impl Shard {
     pub fn resume(&mut self, now_ms: u64, host: &mut impl Host) {
         self.reply_to_completed_batches(host);
         self.handle_wait_messages(host);
-        self.run_reads_awaiting_lent_keys(now_ms, host);
+        self.run_reads_awaiting_lent_slots(now_ms, host);
         self.run_fenced_reads(host);
         self.run_within_budget(host);
-        self.run_reads_awaiting_lent_keys(now_ms, host);
+        self.run_reads_awaiting_lent_slots(now_ms, host);
     }
 
     /// Parses the header of the command at the start of `bytes`. An unknown command is a fatal error, and gives `None`.
@@ -629,8 +624,8 @@ impl Shard {
         })
     }
 
-    /// Whether the command touches a lent key, or the whole shard is suspended.
-    pub(super) fn touches_lent_key(&mut self, bytes: &[u8]) -> bool {
+    /// Whether the command touches a lent slot, or the whole shard is suspended.
+    pub(super) fn touches_lent_slot(&mut self, bytes: &[u8]) -> bool {
         if self.is_suspended() {
             return true;
         }
@@ -640,8 +635,8 @@ impl Shard {
         let mut spans = std::mem::take(&mut self.spans);
         let lent = mutation::parse_args(bytes, header, &mut spans).is_some_and(|args| {
             let mut lent = false;
-            let scope = for_each_db_key(&self.catalog, spec, header.db, args, &mut |db, key| {
-                lent |= self.lent_keys.contains(&KeyRef(db, key));
+            let scope = for_each_db_key(&self.catalog, spec, header.db, args, &mut |_, key| {
+                lent |= self.keyspace.is_in_lent_slot(key);
             });
             lent || scope > KeyScope::Named
         });

@@ -203,7 +203,7 @@ impl Shard {
         match item.work {
             _ if may_need_all => return self.step_cross_shard(&command, None, host),
             WorkKind::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
-            _ if !self.lent_keys.is_empty() && self.touches_lent_key(bytes) => {
+            _ if self.keyspace.has_lent_slots() && self.touches_lent_slot(bytes) => {
                 return StepOutcome::Stalled;
             }
             WorkKind::Subrequest {

@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 use crate::base::limits::{EXPIRE_RETRY_MS, EXPIRY_SWEEP_STEPS_PER_TICK};
 use crate::base::slot::slot_of;
+use crate::base::tombstones::{Tombstones, expired_version, later_version};
 use crate::data::value::{Hash, Text, ValueVariant};
 
 use super::access::{AccessTracker, AccessTracking};
@@ -16,7 +17,6 @@ use super::entry::{AccessClock, Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
 use super::export::ExportState;
 use super::table::{Hash64, OccupiedSlot, Table};
-use super::tombstones::{Tombstones, expired_version, later_version};
 
 /// Keys with their values, expiries and versions.
 pub struct Database {
@@ -329,28 +329,17 @@ impl Database {
         }
     }
 
-    /// The version of the last deletion in the hash slot of `key`, or 0 if none. It accompanies a key that is lent to
-    /// another shard for a multi-shard command, so that [`Database::version_of`] gives the same result for an absent
-    /// key on every shard.
+    /// The version of the last deletion in the hash slot of `key`, or 0 if none.
+    #[cfg(test)]
     pub fn tombstone_version(&self, key: &[u8]) -> u64 {
         self.tombstones.slot_version(slot_of(key))
     }
 
-    /// Merges another shard's [`Database::tombstone_version`]. O(1).
-    pub fn merge_tombstone_version(&mut self, key: &[u8], version: u64) {
-        self.tombstones.merge(slot_of(key), version);
-    }
-
     /// Inserts an entry with its existing version, when it comes from another shard or a checkpoint. The key must be
     /// absent.
-    pub fn put_entry(&mut self, entry: Entry) {
+    pub(super) fn put_entry(&mut self, entry: Entry) {
         let hash = self.table.hash(entry.view().key());
         self.insert(hash, entry);
-    }
-
-    /// Takes an entry out to move it to another shard, without changing any version.
-    pub fn take_entry(&mut self, key: &[u8]) -> Option<Entry> {
-        self.unlink(key)
     }
 
     /// Removes every key. O(1): a large table is freed in the background, once no checkpoint reads it.

@@ -23,13 +23,13 @@ use std::sync::Arc;
 
 use crate::base::limits::SNAPSHOT_WHOLE_VALUE_BYTES_MAX;
 use crate::base::slot::slot_of;
+use crate::base::tombstones::{Block, Tombstones};
 use crate::data::value::chunk::{self, EntryHead, ValueStart};
 use crate::data::value::{PartSink, ValueSnapshot};
 
 use super::dirty_keys::{DirtyHashes, keys_in_block};
 use super::entry::{Entry, EntryRef};
 use super::table::{Hash64, Table};
-use super::tombstones::{Block, Tombstones};
 
 /// The entries to request per call of `Table::scan`: about one hash table segment, so that no entry is hashed twice for
 /// one chunk.

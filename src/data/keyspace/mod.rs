@@ -12,7 +12,7 @@
 //! - No replicated state depends on the hash table's iteration order. Only the read commands `SCAN`, `KEYS` and
 //!   `RANDOMKEY` expose it.
 //!
-//! `shard/` maps hash slots to shards, and moves keys between shards for a multi-shard command. `command/` finds a
+//! `shard/` maps hash slots to shards, and orders the loans between them (`slot_loan.rs`). `command/` finds a
 //! command's keys.
 
 mod access;
@@ -26,14 +26,15 @@ mod entry;
 mod expiry;
 mod export;
 mod key_counts;
-mod lent_key;
+#[cfg(test)]
+mod loan_bugs;
 mod prefetch;
 mod propagation;
 mod read_sample;
 mod reload;
+mod slot_loan;
 mod snapshot;
 mod table;
-mod tombstones;
 mod unconfirmed_pops;
 mod unowned_keys;
 mod victims;
@@ -46,9 +47,11 @@ pub use database::Database;
 pub use digest::ScanOrderRange;
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
 pub use export::{ExportProgress, ExportStep};
-pub use lent_key::LentKey;
+#[cfg(test)]
+pub use loan_bugs::{LoanBug, PLANTED_LOAN_BUG};
 pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
+pub use slot_loan::{LoanKey, SlotLoan};
 pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, Table};
 pub use unconfirmed_pops::UnconfirmedPops;
@@ -59,6 +62,7 @@ pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 use crate::base::limits::DATABASES;
 
 use dirty_keys::DirtyKeys;
+use slot_loan::LentSlots;
 use snapshot::LoadingValue;
 
 /// The databases of one shard.
@@ -67,6 +71,7 @@ pub struct Keyspace {
     pub unconfirmed_pops: UnconfirmedPops,
     /// While a checkpoint is loaded: the large value whose parts are arriving.
     loading_value: Option<Box<LoadingValue>>,
+    lent_slots: LentSlots,
 }
 
 impl Keyspace {
@@ -77,6 +82,7 @@ impl Keyspace {
             databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
             unconfirmed_pops: UnconfirmedPops::new(),
             loading_value: None,
+            lent_slots: None,
         }
     }
 
@@ -86,6 +92,7 @@ impl Keyspace {
             databases: Vec::new(),
             unconfirmed_pops: UnconfirmedPops::new(),
             loading_value: None,
+            lent_slots: None,
         }
     }
 
@@ -125,6 +132,7 @@ impl Keyspace {
             databases: std::mem::replace(&mut self.databases, empty),
             unconfirmed_pops: std::mem::take(&mut self.unconfirmed_pops),
             loading_value: self.loading_value.take(),
+            lent_slots: self.lent_slots.take(),
         }
     }
 

@@ -199,7 +199,7 @@ impl Workload {
     fn lend_or_take_back_key(&mut self) {
         if self.lent_entries.len() < 3 {
             let (db, key) = self.random_key();
-            if let Some(entry) = self.keyspace.db_mut(db).take_entry(&key) {
+            if let Some(entry) = self.keyspace.db_mut(db).unlink(&key) {
                 self.lent_entries.push((db, entry));
             }
             return;
@@ -219,7 +219,9 @@ impl Workload {
             _ => {
                 let key = entry.view().key().to_vec();
                 let database = self.keyspace.db_mut(db);
-                database.merge_tombstone_version(&key, self.version);
+                database
+                    .tombstones
+                    .merge(crate::base::slot::slot_of(&key), self.version);
                 database.dirty_keys.record_removal(&key);
             }
         }
@@ -243,7 +245,7 @@ impl Workload {
             1 => database.set_string(&key, b"changed here", version),
             _ => database.lookup_for_write(&key, now_ms, version),
         }
-        assert!(database.take_entry(&key).is_some());
+        assert!(database.unlink(&key).is_some());
     }
 
     fn return_all_keys(&mut self) {
@@ -251,7 +253,7 @@ impl Workload {
             self.keyspace.db_mut(db).put_entry(entry);
         }
         while let Some((db, key)) = self.borrowed_keys.pop() {
-            self.keyspace.db_mut(db).take_entry(&key);
+            self.keyspace.db_mut(db).unlink(&key);
         }
     }
 }

@@ -8,6 +8,7 @@
 use std::ops::{Deref, DerefMut, Range};
 
 use crate::base::slot::slot_of;
+use crate::base::tombstones::expired_version;
 use crate::data::value::{NonStringValue, Text, Value, ValueVariant};
 
 use super::access::AccessTracker;
@@ -18,7 +19,6 @@ use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, size_delta};
 use super::export::ExportState;
 use super::table::{EntryPosition, Hash64, OccupiedSlot};
-use super::tombstones::expired_version;
 
 /// Changes keys of one database, on behalf of one command.
 pub struct WriteHandle<'g> {

@@ -186,14 +186,8 @@ impl Generator {
         });
         self.scenario.deliveries.push(delivery.clone());
         self.reference.deliver(delivery);
-        let mut host = TestHost {
-            shard: 0,
-            time: 0,
-            replies: &mut self.replies,
-            channels: &mut [],
-            budget: usize::MAX,
-        };
-        self.reference.run(&mut host);
+        self.reference
+            .run(&mut TestHost::unlimited(&mut self.replies));
         assert_eq!(self.reference.backlog(), 0);
         for (number, watched) in &mut self.watched {
             if let Some((_, version)) = self.replies.0.get(number) {
@@ -436,7 +430,7 @@ impl Generator {
     }
 }
 
-fn reply_check_for(spec: &Spec) -> ReplyCheck {
+pub(super) fn reply_check_for(spec: &Spec) -> ReplyCheck {
     match spec.name {
         "keys" => ReplyCheck::SameElements,
         "srandmember" | "hrandfield" | "zrandmember" => ReplyCheck::SameCount,

@@ -9,6 +9,7 @@ mod compare;
 mod generator;
 mod install;
 mod node;
+mod same_log;
 mod snapshot;
 mod unowned;
 mod waiting;
@@ -63,6 +64,7 @@ enum ReplyCheck {
     SequenceKeyCount,
 }
 
+#[derive(Default)]
 struct Scenario {
     shards: usize,
     deliveries: Vec<Arc<Delivery>>,
@@ -70,6 +72,16 @@ struct Scenario {
     checks: BTreeMap<u64, ReplyCheck>,
     /// The number of the command that created each sequence key.
     sequence: Vec<u64>,
+}
+
+impl Scenario {
+    /// A scenario whose replies the caller checks.
+    fn of(deliveries: Vec<Arc<Delivery>>) -> Scenario {
+        Scenario {
+            deliveries,
+            ..Scenario::default()
+        }
+    }
 }
 
 /// The replies by command number, each with its arrival time, and the digests that the shards reported.
@@ -89,6 +101,19 @@ struct TestHost<'d> {
     channels: &'d mut [Vec<VecDeque<ShardMessage>>],
     /// The number of commands that the shard may still run before it must yield.
     budget: usize,
+}
+
+impl<'d> TestHost<'d> {
+    /// The host of a single shard that never yields.
+    fn unlimited(replies: &'d mut Replies) -> Self {
+        TestHost {
+            shard: 0,
+            time: 0,
+            replies,
+            channels: &mut [],
+            budget: usize::MAX,
+        }
+    }
 }
 
 impl Listener for TestHost<'_> {}

@@ -10,7 +10,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::SLOTS;
 use crate::base::sync::block_on;
-use crate::data::keyspace::{Keyspace, LentKey, SnapshotProgress};
+use crate::data::keyspace::{Keyspace, LoanKey, SnapshotProgress};
 use crate::data::rdb::{
     FileReader, FileWriter, Item, LargeEntry, Parts, RdbFormat, TargetServer, read_value,
     write_value,
@@ -119,7 +119,10 @@ fn a_value_is_stored_as_it_was_whatever_happens_to_its_key() {
     let fates: [fn(&mut Keyspace, &[u8]); 4] = [
         |keyspace, key| drop(keyspace.db_mut(2).remove(key, 0, 11)),
         |keyspace, key| keyspace.db_mut(2).set_string(key, b"replaced", 11),
-        |keyspace, key| LentKey::take_from(keyspace, 2, key).put_into(keyspace),
+        |keyspace, key| {
+            let loan = keyspace.lend(vec![LoanKey::new(2, key)]);
+            keyspace.take_back(loan);
+        },
         |keyspace, key| {
             if let Some(entry) = keyspace.db_mut(2).remove(key, 0, 11) {
                 keyspace.db_mut(3).set(key, entry.into_value().0, 0, 11);

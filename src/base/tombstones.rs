@@ -17,13 +17,13 @@ const EXPIRED_BIT: u64 = 1 << 63;
 
 /// The deletion version of an expired key that was last written at `version`. It does not depend on when the key is
 /// removed.
-pub(super) fn expired_version(version: u64) -> u64 {
+pub fn expired_version(version: u64) -> u64 {
     version | EXPIRED_BIT
 }
 
 /// The later of two deletion versions. A version with `EXPIRED_BIT` sorts directly after the same version without it,
 /// which is the key's last write.
-pub(super) fn later_version(a: u64, b: u64) -> u64 {
+pub fn later_version(a: u64, b: u64) -> u64 {
     if a.rotate_left(1) < b.rotate_left(1) {
         b
     } else {
@@ -32,11 +32,11 @@ pub(super) fn later_version(a: u64, b: u64) -> u64 {
 }
 
 /// The tombstones of 256 consecutive hash slots.
-pub(super) type Block = Arc<[u64; SLOTS_PER_BLOCK]>;
+pub type Block = Arc<[u64; SLOTS_PER_BLOCK]>;
 
 /// One database's tombstones: the version of the last key deletion in each hash slot.
 #[derive(Default)]
-pub(super) struct Tombstones {
+pub struct Tombstones {
     /// The version of the database's last flush or `SWAPDB`, which counts as a deletion in every slot.
     last_flush_version: u64,
     /// Allocated lazily, and shared copy-on-write with a running snapshot.
@@ -62,13 +62,32 @@ impl Tombstones {
         }
     }
 
-    /// The version of the last deletion in `slot`, or 0 if none.
-    pub fn slot_version(&self, slot: u16) -> u64 {
+    /// Sets [`Tombstones::last_deletion`], and returns its previous value.
+    pub fn replace(&mut self, slot: u16, version: u64) -> u64 {
+        let previous = self.last_deletion(slot);
+        if previous != version {
+            self.record(slot, version);
+        }
+        previous
+    }
+
+    /// The version of the last deletion of a single key in `slot`, or 0 if none.
+    pub fn last_deletion(&self, slot: u16) -> u64 {
         let block = self.blocks.get(slot as usize / SLOTS_PER_BLOCK);
-        let version = block
+        block
             .and_then(Option::as_ref)
-            .map_or(0, |block| block[slot as usize % SLOTS_PER_BLOCK]);
-        later_version(version, self.last_flush_version)
+            .map_or(0, |block| block[slot as usize % SLOTS_PER_BLOCK])
+    }
+
+    /// The version of the last deletion in `slot`, including flushes, or 0 if none.
+    pub fn slot_version(&self, slot: u16) -> u64 {
+        later_version(self.last_deletion(slot), self.last_flush_version)
+    }
+
+    /// Whether a key of `slot` that was last written at `version` may have expired and been removed.
+    pub fn covers_expiry(&self, slot: u16, version: u64) -> bool {
+        let known = self.slot_version(slot);
+        later_version(known, expired_version(version)) == known
     }
 
     /// Records that all keys were deleted. O(1).

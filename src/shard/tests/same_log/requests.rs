@@ -1,0 +1,155 @@
+//! Draws requests from the whole command table, on few keys in few slots.
+
+use std::sync::LazyLock;
+
+use crate::command::golden::Fixture;
+use crate::command::golden::grammar::with_line_args;
+use crate::command::{
+    Group, Rng, Route, Sha, Spec, is_replicaof_command, public_commands, random_request,
+};
+
+pub type Words = Vec<Vec<u8>>;
+
+/// Hash tags whose slots cover all shards of two or three, and four shards of seven.
+pub const TAGS: [&str; 4] = ["{a}", "{b}", "{x}", "{y}"];
+pub const DATABASES: usize = 2;
+
+/// Commands whose replies show a node's table layout, allocations or access clocks.
+const NODE_LOCAL_COMMANDS: [&str; 7] = [
+    "keys",
+    "scan",
+    "randomkey",
+    "memory|usage",
+    "object|encoding",
+    "object|freq",
+    "object|idletime",
+];
+
+/// Runs the command in its arguments.
+pub const CALL_SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
+
+const SCRIPTS: [&str; 4] = [
+    "return redis.call('MGET', unpack(KEYS))",
+    "return redis.call('DEL', KEYS[1])",
+    "return redis.pcall('RENAME', KEYS[1], KEYS[#KEYS])",
+    "return redis.pcall('APPEND', KEYS[1], math.random(99))",
+];
+
+const LIBRARY: &str = "#!lua name=library\nredis.register_function{function_name = 'read', flags = {'no-writes'}, \
+    callback = function(keys) return redis.call('EXISTS', unpack(keys)) end}";
+
+/// The commands that run on shards. `REPLICAOF` would make the rest of a log read-only, and `PFSELFTEST` only
+/// takes time.
+pub static COMMANDS: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
+    let all = public_commands().flat_map(|spec| match spec.subcommands {
+        [] => std::slice::from_ref(spec),
+        subcommands => subcommands,
+    });
+    all.filter(|spec| spec.route != Route::Session && !is_replicaof_command(spec))
+        .filter(|spec| spec.name != "pfselftest" && !NODE_LOCAL_COMMANDS.contains(&spec.name))
+        .collect()
+});
+
+/// The payloads for `RESTORE` and `FUNCTION RESTORE`.
+static DUMPS: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
+    let mut fixture = Fixture::new();
+    with_line_args("RPUSH key a 1", |args| fixture.run(args));
+    ["DUMP key", "FUNCTION DUMP"].map(|line| {
+        let reply = with_line_args(line, |args| fixture.run(args));
+        let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        reply[start..reply.len() - 2].to_vec()
+    })
+});
+
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len())]
+}
+
+/// A key that usually has the type of the commands in `group`.
+pub fn key(rng: &mut Rng, group: Group) -> Vec<u8> {
+    let is_untyped = matches!(group, Group::Generic | Group::Scripting) || rng.below(50) == 0;
+    let group = if is_untyped {
+        pick(rng, &COMMANDS).group
+    } else {
+        group
+    };
+    format!("{}{group:?}", pick(rng, &TAGS)).into()
+}
+
+/// Requests that create what the random ones need, with some values that a checkpoint writes in parts.
+pub fn setup() -> Vec<Words> {
+    let large = "x".repeat(50_000);
+    let mut lines = vec![format!("RPUSH {{a}}List {large} {large} {large}")];
+    for tag in &TAGS[1..] {
+        lines.extend([
+            format!("MSET {tag}String 1 {tag}Bitmap a {tag}1 2 {tag}2 1"),
+            format!("RPUSH {tag}List 1 2 1"),
+            format!("SADD {tag}Set 1 2 a"),
+            format!("HSET {tag}Hash 1 2 a b"),
+            format!("ZADD {tag}SortedSet 1 a 1 b 2 1"),
+            format!("GEOADD {tag}Geo 1 1 a 2 1 b 1 2 1"),
+            format!("XADD {tag}Stream 1-1 a b"),
+            format!("XGROUP CREATE {tag}Stream group 0"),
+        ]);
+    }
+    let mut requests = Vec::from_iter(
+        lines
+            .iter()
+            .map(|line| line.split(' ').map(Vec::from).collect()),
+    );
+    requests.push(["FUNCTION", "LOAD", LIBRARY].map(Vec::from).into());
+    requests.extend(SCRIPTS.map(|script| ["SCRIPT", "LOAD", script].map(Vec::from).into()));
+    requests
+}
+
+pub fn request(rng: &mut Rng, spec: &Spec, now_ms: u64) -> Words {
+    loop {
+        let words = random_request(spec, rng, &mut |rng, name, kind| match (name, kind) {
+            (_, "key") => key(rng, spec.group),
+            ("serialized-value", _) => DUMPS[usize::from(spec.group == Group::Scripting)].clone(),
+            ("sha1", _) => Sha::from_body(pick(rng, &SCRIPTS).as_bytes())
+                .as_bytes()
+                .to_vec(),
+            (_, "unix-time") => {
+                let unit_ms = if name.ends_with("milliseconds") {
+                    1
+                } else {
+                    1000
+                };
+                (now_ms / unit_ms + rng.below(3) as u64).to_string().into()
+            }
+            _ => pick(rng, values(spec, name, kind)).into(),
+        });
+        if spec.arity_matches(words.len()) {
+            return words;
+        }
+    }
+}
+
+fn values(spec: &Spec, name: &str, kind: &str) -> &'static [&'static str] {
+    match (name, kind) {
+        ("script", _) => &SCRIPTS,
+        ("function-code", _) => &[LIBRARY],
+        ("function", _) => &["read"],
+        ("library-name", _) => &["library"],
+        ("group", _) => &["group", "group", "group", "streams"],
+        ("encoding", _) => &["u8", "i5"],
+        ("subcommand", _) => &["TODENSE", "ENCODING"],
+        ("db" | "destination-db" | "index1" | "index2" | "bit" | "cursor", _) => &["0", "1"],
+        ("min" | "max", _) if spec.name.contains("lex") => &["-", "+", "[a", "(b"],
+        ("id", _) if spec.name == "xreadgroup" => &[">", ">", "0"],
+        ("id" | "last-id" | "stream-id", _) => &["0", "1-1", "1-1", "5-0"],
+        (_, "pattern") => &["*", "{b}*", "{x}*", "#"],
+        (_, "integer") => &["-1", "0", "1", "1", "2", "3", "300"],
+        (_, "double") => &["0", "1", "1.5", "2", "80"],
+        _ => &["1", "1", "2", "0", "a", "b"],
+    }
+}
+
+/// A random command. Those with several keys, which make the loans, are more frequent.
+pub fn command(rng: &mut Rng) -> &'static Spec {
+    match pick(rng, &COMMANDS) {
+        spec if spec.is_single_key() => pick(rng, &COMMANDS),
+        spec => spec,
+    }
+}
