@@ -94,6 +94,12 @@ groups:
         annotations:
           summary: "Log fsyncs on {{ $labels.instance }} take over 0.5 s at the 99th percentile"
 
+      - alert: QuorateCheckpointCorrupt
+        expr: increase(quorate_checkpoint_verification_failures_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A checkpoint of {{ $labels.instance }} failed its verification"
+
       - alert: QuorateBackupOld
         # A follower makes the backup up to a quarter of the interval late.
         expr: quorate_backup_last_age_seconds > 1.5 * quorate_backup_interval_seconds

@@ -56,6 +56,7 @@ pub use core::shared::SharedState;
 pub use event_loop::simulated;
 pub use event_loop::{CoreTask, Frontend, Running, start};
 pub use order::sequencer::Sequencer;
+#[cfg(not(feature = "sim"))]
 pub use raft_core::recover;
 pub use request::dispatch::ResolvedCommand;
 

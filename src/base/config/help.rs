@@ -21,7 +21,7 @@ The file has one `directive value ..` per line, like redis.conf; - reads more fr
 Put secrets in the file or on standard input: `ps` shows the command line to all users.";
 
 /// Command-line options that are not configuration directives: the short name, the long name and the help text of each.
-pub const FLAGS: [(Option<char>, &str, &str); 6] = [
+pub const FLAGS: [(Option<char>, &str, &str); 7] = [
     (Some('h'), "--help", "Print this help"),
     (Some('v'), "--version", "Print the version"),
     (
@@ -43,6 +43,11 @@ pub const FLAGS: [(Option<char>, &str, &str); 6] = [
         None,
         "--assume-down",
         "After --cluster-recover: go on without these groups' answers",
+    ),
+    (
+        None,
+        "--salvage",
+        "After --cluster-recover: keep or drop a checkpoint's doubtful keys",
     ),
 ];
 

@@ -49,7 +49,7 @@ pub use output_limit::{OutputLimit, OutputLimits};
 pub use redact::{is_secret, redact, redact_arguments};
 pub use rewrite::replace_file;
 pub use settings::{Config, ConfigChanges, SetError};
-pub use startup::{RecoveryOptions, Startup};
+pub use startup::{RecoveryOptions, Salvage, Startup};
 pub use table::Name;
 pub use typed::{ActiveDefrag, ArchivePlan, BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
 pub use value::parse_memory;

@@ -36,6 +36,24 @@ pub struct RecoveryOptions {
     /// `--assume-down`: the ids of the Raft groups that are assumed to be down, so that the recovery does not wait for
     /// their responses.
     pub assumed_down_groups: Vec<u16>,
+    pub salvage: Option<Salvage>,
+}
+
+/// `--salvage`: what to do with the keys of a damaged checkpoint that may or may not have been deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Salvage {
+    Keep,
+    Drop,
+}
+
+fn parse_salvage(value: Option<&String>) -> Result<Salvage, Fatal> {
+    match value.map(|value| value.to_ascii_lowercase()).as_deref() {
+        Some("keep") => Ok(Salvage::Keep),
+        Some("drop") => Ok(Salvage::Drop),
+        _ => Err(Fatal::Setup(
+            "command line: --salvage expects keep or drop".into(),
+        )),
+    }
 }
 
 /// Parses the comma-separated Raft group ids in the value of `flag`.
@@ -188,6 +206,10 @@ impl CommandLine {
                 // Recovery is a one-time action, so it is a command-line flag and not a configuration directive.
                 "--cluster-recover" if !expects_value => line.is_recovery = true,
                 "--yes" if !expects_value && line.is_recovery => line.recovery.is_confirmed = true,
+                "--salvage" if !expects_value && line.is_recovery => {
+                    index += 1;
+                    line.recovery.salvage = Some(parse_salvage(args.get(index))?);
+                }
                 "--as-group" | "--assume-down" if !expects_value && line.is_recovery => {
                     index += 1;
                     let ids = parse_group_ids(arg, args.get(index))?;

@@ -437,6 +437,13 @@ fn write_disk_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
             total,
         );
     }
+    let name = "quorate_checkpoint_verification_failures_total";
+    page.write_family_header(
+        name,
+        COUNTER,
+        "Checkpoints that were discarded because they would not load.",
+    );
+    page.write_sample(name, &[], persistence.checkpoint_verification_failures);
 }
 
 /// Writes the backup metrics if `backup-dir` is set. Without any backup the timestamp is 0, so the age is huge and an

@@ -188,6 +188,10 @@ pub(super) fn write_persistence(snapshot: &MetricsSnapshot, lines: &mut InfoWrit
             ok(persistence.log_failure.is_some()),
         )
         .add("aof_current_size", persistence.log_bytes)
+        .add(
+            "checkpoint_verification_failures",
+            persistence.checkpoint_verification_failures,
+        )
         .add("log_backend", persistence.log_backend)
         .add(
             "log_failure",

@@ -184,6 +184,7 @@ pub struct PersistenceInfo {
     pub checkpoint_last_ms: u64,
     pub checkpoint_last_duration_ms: Option<u64>,
     pub checkpoint_last_failed: bool,
+    pub checkpoint_verification_failures: u64,
     /// Checkpoints completed since startup.
     pub checkpoint_count: u64,
     /// Bytes of the log on disk.

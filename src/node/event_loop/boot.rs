@@ -183,6 +183,8 @@ fn spawn_checkpoint_loader(
     let (done, store) = unbounded();
     let load = move || -> Result<Store, Fatal> {
         let store = Store::open(&directory)?;
+        #[cfg(not(feature = "sim"))]
+        crate::node::raft_core::repair_checkpoint(&store)?;
         let logged_tenth = AtomicU64::new(0);
         let progress = |entries: u64, total: u64| {
             // Log progress every 10 %.

@@ -28,6 +28,8 @@ mod migration;
 mod recover;
 mod recover_group;
 mod reports;
+#[cfg(not(feature = "sim"))]
+mod salvage;
 mod saves;
 mod script_memory;
 mod stall_detector;
@@ -40,7 +42,10 @@ mod view;
 pub use catalog::catalog_of_witness;
 #[cfg(feature = "sim")]
 pub use recover::recover_with_storage;
+#[cfg(not(feature = "sim"))]
 pub use recover::{recover, start_cluster_from_checkpoint};
+#[cfg(not(feature = "sim"))]
+pub use salvage::repair_checkpoint;
 pub use saves::SaveKind;
 pub use start::{KEY_HASH_SEED, configured_backend, release_store, start_raft, stop_raft};
 #[cfg(feature = "sim")]
@@ -404,6 +409,7 @@ impl RaftCore {
             checkpoint_last_duration_ms: status.last_duration_ms,
             checkpoint_last_failed: status.last_failed,
             checkpoint_count: status.completed_count,
+            checkpoint_verification_failures: status.verification_failures,
             log_bytes: self.log.disk_bytes(),
             log_cache_bytes: self.log.cached_bytes() as u64,
             log_backend: self.log_backend,

@@ -48,6 +48,7 @@ use super::start::{
 /// # Errors
 /// If the node is running, a quorum responds, or another node has a longer log; nothing is changed then. Also on a disk
 /// error, after which the recovery can be repeated.
+#[cfg(not(feature = "sim"))]
 pub fn recover(config: &Config, recovery: &RecoveryOptions) -> Result<String, Fatal> {
     let directory = config.dir();
     if !directory.join("log").exists() {
@@ -58,17 +59,20 @@ pub fn recover(config: &Config, recovery: &RecoveryOptions) -> Result<String, Fa
     let version = catalog::directory::stored_version(directory).unwrap_or(catalog::version::FIRST);
     let restored = restored_slots(directory)?;
     let store = Arc::new(Store::open(&directory.join("checkpoint"))?);
-    run_offline(config, async {
+    let force_new_cluster = async |recovery: &RecoveryOptions| {
         let (log, may_have_lost_entries) = open_log(config, &store)?;
         let meta = Rc::new(MetaStore::open(&directory.join("meta"))?);
         let storage = PersistentState {
             log: migrate(log, &meta, directory).await?,
             may_have_lost_entries,
             meta,
-            store,
+            store: store.clone(),
             log_backend: "",
         };
         recover_with_storage(config, storage, recovery, version, restored).await
+    };
+    super::salvage::with_salvage(&store, directory, recovery, |recovery| {
+        run_offline(config, force_new_cluster(recovery))
     })
 }
 
@@ -188,7 +192,7 @@ pub async fn recover_with_storage(
         return Err(no_data_error(config));
     };
     let address = membership::advertised_address(config)?;
-    let address = address.ok_or_else(|| Fatal::Setup("this node has no peer port".into()))?;
+    let address = address.ok_or_else(|| Fatal::Setup("no peer port: add --port".into()))?;
     let local = Member {
         id: membership::load_node_id(&meta).await?,
         address: address.to_string(),
@@ -264,6 +268,10 @@ fn operator_instructions(slots: &SlotSet, address: &str) -> String {
          cluster (split brain)."
     )
 }
+
+const NEEDLESS_SALVAGE_NOTICE: &str = "\
+Other voters are running. If they have a leader, start this node with an empty directory, which loses nothing. \
+Otherwise recover the cluster on one of them, or stop them to salvage this node.";
 
 const DRY_RUN_NOTICE: &str = "\
 Acknowledged writes that this node lacks will be lost, and their number is unknown. If another node or its disk can be \
@@ -354,7 +362,11 @@ impl VoterSurvey {
     fn rejection_reason(&self, recovery: &RecoveryOptions) -> Option<String> {
         if self.is_sole_voter {
             let reason = "This node is already a single-node cluster: start it normally.";
-            return recovery.as_group.is_none().then(|| reason.into());
+            return (recovery.as_group.is_none() && recovery.salvage.is_none())
+                .then(|| reason.into());
+        }
+        if self.has_quorum && recovery.salvage.is_some() {
+            return Some(NEEDLESS_SALVAGE_NOTICE.into());
         }
         if self.has_quorum && !self.withholding_voters.is_empty() {
             return Some(format!(

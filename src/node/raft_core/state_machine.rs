@@ -21,7 +21,7 @@ use crate::node::order::sequencer::Sequencer;
 use crate::psync::ReplicationStreams;
 use crate::raft::{Applier, CheckpointChunks, CheckpointMeta, SplitStep, is_splitting};
 use crate::rt::{CoreInstant, net};
-use crate::storage::checkpoint::{CheckpointPosition, Store, Writer};
+use crate::storage::checkpoint::{CheckpointPosition, Store, VERIFICATION_FAILED, Writer};
 use crate::storage::log::meta::MetaStore;
 use crate::storage::log::{Log, Position};
 
@@ -82,6 +82,7 @@ pub struct CheckpointStatus {
     pub last_failed: bool,
     pub growth: LogGrowth,
     pub completed_count: u64,
+    pub verification_failures: u64,
     /// Checkpoints installed from other nodes. Not included in `completed_count`.
     pub installed_count: u64,
     pub last_index: u64,
@@ -223,6 +224,23 @@ impl StateMachine {
         match self.saves.is_cancelled() {
             true => Err(io::Error::other("cancelled by BGSAVE CANCEL")),
             false => Ok(()),
+        }
+    }
+
+    /// Writes a checkpoint, and a full one in its place if it fails its verification.
+    async fn write_verified_checkpoint(&self) -> io::Result<CheckpointMeta> {
+        let mut is_retry = false;
+        loop {
+            let error = match self.write_checkpoint().await {
+                Err(error) if error.kind() == VERIFICATION_FAILED => error,
+                result => return result,
+            };
+            self.status.borrow_mut().verification_failures += 1;
+            if std::mem::replace(&mut is_retry, true) {
+                return Err(error);
+            }
+            tracing::error!("{error}; writing a full checkpoint instead");
+            self.is_finishing_checkpoint.set(false);
         }
     }
 
@@ -426,7 +444,7 @@ impl Applier for StateMachine {
             let started_ms = clock::now_ms();
             self.status.borrow_mut().started_ms = Some(started_ms);
             let was_full = self.status.borrow().last_failed && self.store.ran_out_of_space();
-            let result = self.write_checkpoint().await;
+            let result = self.write_verified_checkpoint().await;
             let was_cancelled = self.saves.is_cancelled();
             guard.is_complete = result.is_ok();
             drop(guard);

@@ -22,6 +22,9 @@ use super::run_writer::LayerSummary;
 pub(super) const MANIFEST_KEYSPACE: &str = "manifest";
 pub(super) const NEWEST_CHECKPOINT_KEY: &str = "newest";
 
+/// The key of a copy of the last manifest row whose checkpoint was [verified](CheckpointMeta::is_verified).
+const VERIFIED_CHECKPOINT_KEY: &str = "verified";
+
 /// The key of the dummy row that [`advance_seqno`] writes.
 const SEQNO_DUMMY_KEY: &str = "outrun";
 
@@ -31,8 +34,10 @@ const SEQNO_DUMMY_WRITE_COUNT: usize = 64;
 
 const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_DUMMY_WRITE_COUNT);
 
-/// The cache and journals are small, since only the manifest uses them.
-const CACHE_BYTES: u64 = 4 * 1024 * 1024;
+/// There is no block cache: rows are read once and in order, and a verification must not find the blocks of the last one.
+const CACHE_BYTES: u64 = 0;
+
+/// The journals are small, since only the manifest uses them.
 const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The number of fjall's background threads. With only one, unsynced writes starve journal rotation, and the journals
@@ -124,16 +129,16 @@ impl CheckpointDb {
         Ok((database, keyspace))
     }
 
-    /// Records a complete layer in the manifest as the newest checkpoint. An incremental layer extends the previous
-    /// checkpoint, which must be at log index `previous_checkpoint_index`. Blocks.
-    pub fn publish(
+    /// Returns the checkpoint that a complete layer makes, with its layers' keyspaces. An incremental layer extends the
+    /// previous checkpoint, which must be at log index `previous_checkpoint_index`.
+    pub fn assemble(
         &self,
-        (database, keyspace): (&Database, &Keyspace),
+        keyspace: &Keyspace,
         (origin, is_ahead_of_log): (CheckpointPosition, bool),
         previous_checkpoint_index: Option<u64>,
         summary: LayerSummary,
-    ) -> io::Result<CheckpointMeta> {
-        let (mut layers, mut keyspaces) = (Vec::new(), Vec::new());
+    ) -> io::Result<(CheckpointMeta, Vec<Keyspace>)> {
+        let (mut layers, mut keyspaces, mut is_verified) = (Vec::new(), Vec::new(), true);
         if !summary.layer.inherited_ranges.is_empty() {
             let previous = self.pin_newest();
             let previous =
@@ -142,7 +147,7 @@ impl CheckpointDb {
                 let reason = "the base of this incremental checkpoint has changed: this is a bug";
                 return Err(io::Error::other(reason));
             };
-            (layers, keyspaces) = (meta.layers, pinned);
+            (layers, keyspaces, is_verified) = (meta.layers, pinned, meta.is_verified);
         }
         let generation = summary.layer.generation;
         layers.push(summary.layer);
@@ -152,11 +157,33 @@ impl CheckpointDb {
             generation,
             entry_count: summary.total_entries,
             is_ahead_of_log,
+            is_verified,
             layers,
         };
+        Ok((meta, keyspaces))
+    }
+
+    /// Makes the next checkpoint a full one, because the layers of the newest one may be damaged.
+    pub fn require_full_checkpoint(&self) {
+        if let Some(newest) = &mut *self.newest.lock() {
+            newest.meta.is_verified = false;
+        }
+    }
+
+    /// Records a checkpoint, which the caller has verified, in the manifest as the newest one. Blocks.
+    pub fn publish(
+        &self,
+        database: &Database,
+        (meta, keyspaces): (CheckpointMeta, Vec<Keyspace>),
+    ) -> io::Result<CheckpointMeta> {
         let manifest = database
             .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
             .map_err(to_io_error)?;
+        if meta.is_verified {
+            manifest
+                .insert(VERIFIED_CHECKPOINT_KEY, meta.to_bytes())
+                .map_err(to_io_error)?;
+        }
         manifest
             .insert(NEWEST_CHECKPOINT_KEY, meta.to_bytes())
             .map_err(to_io_error)?;
@@ -184,7 +211,10 @@ impl CheckpointDb {
         let keyspace = database
             .keyspace(&name, layer_keyspace_options)
             .map_err(to_io_error)?;
-        self.publish((&database, &keyspace), (origin, true), None, summary)
+        self.publish(
+            &database,
+            self.assemble(&keyspace, (origin, true), None, summary)?,
+        )
     }
 
     /// Whether a failure has closed the database.
@@ -275,12 +305,14 @@ fn read_manifest(dir: &Path, database: &Database) -> Result<Option<NewestCheckpo
     else {
         return Ok(None);
     };
-    let meta = CheckpointMeta::from_bytes(&row).map_err(|reason| {
+    let mut meta = CheckpointMeta::from_bytes(&row).map_err(|reason| {
         corrupt(format!(
             "row {NEWEST_CHECKPOINT_KEY} of {MANIFEST_KEYSPACE}: {}",
             reason.0
         ))
     })?;
+    let verified = manifest.get(VERIFIED_CHECKPOINT_KEY);
+    meta.is_verified = verified.map_err(|error| to_fatal(dir, error))? == Some(row);
     let open = |layer: &Layer| {
         let name = layer.keyspace_name();
         if !database.keyspace_exists(&name) {

@@ -144,7 +144,9 @@ impl CheckpointReader {
         let rows = layer.map(|layer| read_rows(layer, &keyspaces[layer], first..end));
         let mut bytes_to_skip = size_of::<u64>() + ENTRY_KEY_OFFSET + start.head.key.len();
         rows.into_iter().flatten().map(move |row| {
-            let row = row.map_err(|error| to_fatal(checkpoint_db, meta, error))?;
+            let row = row
+                .map_err(|error| to_fatal(checkpoint_db, meta, error))?
+                .value;
             let skipped = bytes_to_skip.min(row.len() - CHECKSUM_BYTES);
             bytes_to_skip -= skipped;
             Ok(Bytes::from_owner(row).slice(CHECKSUM_BYTES + skipped..))

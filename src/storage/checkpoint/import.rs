@@ -11,7 +11,7 @@ use crate::data::value::{DeserializeError, Digest};
 use super::frame::{DecodedFrame, FrameDecoder};
 use super::meta::{CheckpointMeta, CheckpointPosition};
 use super::queue::PutError;
-use super::store::Store;
+use super::store::{CheckpointKind, Store};
 use super::writer::{ChunkSink, Writer};
 
 /// An incoming checkpoint. Dropping it without [`Import::finish`] aborts it and keeps the previous checkpoint.
@@ -33,7 +33,7 @@ impl Store {
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
     pub fn import(&self, origin: CheckpointPosition) -> io::Result<Import> {
-        let writer = self.start_local_or_import(origin, true)?;
+        let writer = self.start_of_kind(origin, CheckpointKind::Import)?;
         Ok(Import {
             sink: writer.sink(),
             writer,

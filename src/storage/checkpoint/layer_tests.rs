@@ -209,3 +209,31 @@ fn a_missing_row_in_any_layer_is_detected() {
     }
     const { assert!(META_SLOT < REMOVED_SLOT) };
 }
+
+#[test]
+fn a_layer_that_loses_or_revives_a_key_is_not_published() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let before = generate_model(1, 300);
+    let (mut added, mut removed) = (before.clone(), before.clone());
+    let value = removed.remove(&(0, b"key:8".to_vec())).unwrap();
+    added.insert((0, b"new".to_vec()), value);
+    for current in [added, removed] {
+        let base = write_checkpoint(&store, 1, &before, 2);
+        let writer = start_checkpoint(&store, 2);
+        let change_is_untracked = PreviousCheckpoint {
+            model: &current,
+            databases: ALL_DATABASES_MASK,
+        };
+        write_model(&writer, &current, Some(change_is_untracked), 2);
+        assert_eq!(
+            block_on(writer.finish()).unwrap_err().kind(),
+            VERIFICATION_FAILED
+        );
+        let (meta, loaded) = load(&store, 2).unwrap().unwrap();
+        assert!(meta.layers == base.layers && loaded == before);
+        let next = write_next_checkpoint(&store, 2, (&current, &current), ALL_DATABASES_MASK, 2);
+        assert_eq!(next.layers.len(), 1);
+        assert!(load(&store, 3).unwrap().unwrap().1 == current);
+    }
+}

@@ -17,7 +17,7 @@ use crate::storage::lsm;
 
 use super::database::CheckpointDb;
 use super::merge::{LayerMerge, OldestLiveLayers, RowError, RowErrorKind};
-use super::meta::{CheckpointMeta, keyspace_name};
+use super::meta::CheckpointMeta;
 use super::row::{LayerChecksum, META_SLOT, RowReader};
 use super::store::Store;
 
@@ -70,7 +70,9 @@ impl Store {
             return Ok(None);
         };
         let to = (shards, LoadOrder::MetadataFirst);
-        read_with_load_order(self.checkpoint_db(), &meta, &keyspaces, to, sink, progress)?;
+        let found =
+            read_with_load_order(self.checkpoint_db(), &meta, &keyspaces, to, sink, progress)?;
+        check_entry_count(&meta, found)?;
         Ok(Some(meta))
     }
 }
@@ -88,16 +90,40 @@ pub(super) fn read_checkpoint<S>(
 where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
+    let to = (shards, LoadOrder::EntriesFirst);
+    let found = read_with_load_order(checkpoint_db, meta, keyspaces, to, sink, progress)?;
+    check_entry_count(meta, found)
+}
+
+/// Verifies a checkpoint's rows on all CPUs, and returns the number of its entries.
+pub(super) fn count_entries(
+    checkpoint_db: &CheckpointDb,
+    meta: &CheckpointMeta,
+    keyspaces: &[Keyspace],
+) -> Result<u64, Fatal> {
+    let to = (cpu_count(), LoadOrder::EntriesFirst);
     read_with_load_order(
         checkpoint_db,
         meta,
         keyspaces,
-        (shards, LoadOrder::EntriesFirst),
-        sink,
-        progress,
+        to,
+        |_| |_| Ok(()),
+        |_, _| {},
     )
 }
 
+fn check_entry_count(meta: &CheckpointMeta, found: u64) -> Result<(), Fatal> {
+    match found == meta.entry_count {
+        true => Ok(()),
+        false => Err(meta.entry_count_error(found)),
+    }
+}
+
+fn cpu_count() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Returns the number of entries. The calling thread is one of the readers.
 fn read_with_load_order<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
@@ -105,7 +131,7 @@ fn read_with_load_order<S>(
     (shard_count, order): (usize, LoadOrder),
     sink: impl Fn(usize) -> S + Sync,
     progress: impl Fn(u64, u64) + Sync,
-) -> Result<(), Fatal>
+) -> Result<u64, Fatal>
 where
     S: FnMut(Vec<u8>) -> Result<(), Fatal>,
 {
@@ -121,17 +147,14 @@ where
         has_failed: AtomicBool::new(false),
         progress: &progress,
     };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let results: Vec<Result<Vec<LayerChecksum>, Fatal>> = std::thread::scope(|scope| {
         let (load, sink) = (&load, &sink);
-        let handles: Vec<_> = (0..threads.min(shard_count))
-            .map(|_| {
-                scope.spawn(move || {
-                    lsm::catch_corruption_panic(checkpoint_db.dir(), || load.run(sink))
-                })
-            })
+        let read = move || lsm::catch_corruption_panic(checkpoint_db.dir(), || load.run(sink));
+        let handles: Vec<_> = (1..cpu_count().min(shard_count))
+            .map(|_| scope.spawn(read))
             .collect();
-        let joined = handles.into_iter().map(|handle| handle.join());
+        let joined =
+            std::iter::once(Ok(read())).chain(handles.into_iter().map(|handle| handle.join()));
         joined
             .map(|result| {
                 result.unwrap_or_else(|_| {
@@ -144,7 +167,8 @@ where
     for result in results {
         add_checksums(&mut checksums, &result?);
     }
-    load.verify(&checksums)
+    load.verify(&checksums)?;
+    Ok(load.loaded_entries.into_inner())
 }
 
 fn add_checksums(checksums: &mut [LayerChecksum], others: &[LayerChecksum]) {
@@ -248,7 +272,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Verifies the row checksums and the entry count against the values in the checkpoint's metadata.
+    /// Verifies the row checksums against the values in the checkpoint's metadata.
     fn verify(&self, checksums: &[LayerChecksum]) -> Result<(), Fatal> {
         for (layer, found) in self.meta.layers.iter().zip(checksums) {
             if layer.checksum != *found {
@@ -263,22 +287,11 @@ impl Loader<'_> {
                 return Err(Fatal::Corrupt { what });
             }
         }
-        let (found, written) = (
-            self.loaded_entries.load(Ordering::Relaxed),
-            self.meta.entry_count,
-        );
-        if found != written {
-            let what = format!(
-                "checkpoint {}: found {found} entries, expected {written}",
-                keyspace_name(self.meta.generation)
-            );
-            return Err(Fatal::Corrupt { what });
-        }
         Ok(())
     }
 }
 
-fn corrupt_row(
+pub(super) fn corrupt_row(
     meta: &CheckpointMeta,
     layer: usize,
     row: &[u8],

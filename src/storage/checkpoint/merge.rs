@@ -17,8 +17,8 @@ use crate::storage::lsm::to_io_error;
 
 use super::meta::Layer;
 use super::row::{
-    LayerChecksum, META_SLOT, REMOVAL_ROW_PREFIX_BYTES, REMOVED_SLOT, SLOT_DB_PREFIX_BYTES,
-    entry_name, is_pack, verify_row,
+    LayerChecksum, META_SLOT, REMOVAL_ROW_PREFIX_BYTES, SLOT_DB_PREFIX_BYTES, entry_name, is_pack,
+    removal_rows, verify_row,
 };
 
 /// For each slot and database, the oldest layer whose rows are still live. Each layer lists the slots and databases
@@ -30,14 +30,7 @@ impl OldestLiveLayers {
     pub fn new(layers: &[Layer]) -> OldestLiveLayers {
         let mut oldest_live_layers = vec![[0; DATABASES]; SLOTS];
         for (number, layer) in (0u8..).zip(layers).skip(1) {
-            let mut inherited = vec![0u16; SLOTS];
-            for range in &layer.inherited_ranges {
-                let slots = range.slot_first as usize..(range.slot_end as usize).min(SLOTS);
-                let slots = inherited.get_mut(slots).unwrap_or_default();
-                slots
-                    .iter_mut()
-                    .for_each(|slot| *slot |= range.database_mask);
-            }
+            let inherited = layer.inherited_databases_by_slot();
             for (oldest_live_layers, inherited) in oldest_live_layers.iter_mut().zip(inherited) {
                 for (db, min_layer) in oldest_live_layers.iter_mut().enumerate() {
                     if inherited >> db & 1 == 0 {
@@ -60,7 +53,7 @@ impl OldestLiveLayers {
     }
 }
 
-/// A row that no newer layer has superseded.
+/// A verified row, with the index of its layer.
 pub(super) struct Row {
     pub key: UserKey,
     pub value: UserValue,
@@ -133,10 +126,7 @@ impl<'l> LayerMerge<'l> {
                 0
             };
             for run in 0..runs {
-                let [high, low] = REMOVED_SLOT.to_be_bytes();
-                let [run_high, run_low] = run.to_be_bytes();
-                let row_key = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
-                let keys = row_key(first).into()..row_key(end).into();
+                let keys = removal_rows(run, &slots);
                 merge.add_cursor(number, REMOVAL_ROW_PREFIX_BYTES, keyspace, keys)?;
             }
         }
@@ -202,18 +192,18 @@ impl<'l> LayerMerge<'l> {
     }
 }
 
-/// The verified values of one layer's rows in the range `keys`.
+/// One layer's verified rows in the range `keys`.
 pub(super) fn read_rows(
     layer: usize,
     keyspace: &Keyspace,
     keys: Range<UserKey>,
-) -> impl Iterator<Item = Result<UserValue, RowError>> + use<> {
+) -> impl Iterator<Item = Result<Row, RowError>> + use<> {
     let mut cursor = RowCursor::new(layer, 0, keyspace, keys);
     std::iter::from_fn(move || {
         let row = cursor.read(&mut LayerChecksum::default()).transpose()?;
         Some(row.map(|(key, value)| {
-            cursor.key = key;
-            value
+            cursor.key = key.clone();
+            Row { key, value, layer }
         }))
     })
 }

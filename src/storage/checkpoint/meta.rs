@@ -24,15 +24,22 @@
 //! | 2 | number of inherited ranges: slots and databases in which the rows of older layers remain valid |
 //! | 2, 2, 2 | per inherited range: bitmask of databases, first slot, exclusive end slot |
 
+use std::io;
+
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::base::error::Fatal;
 use crate::base::limits::{CHECKPOINT_LAYER_BYTES_DIVISOR, CHECKPOINT_LAYERS_MAX};
+use crate::base::slot::SLOTS;
 use crate::data::value::chunk::{CHUNK_VERSION, InheritedRange};
 use crate::data::value::{ByteReader, DeserializeError};
 
 use super::row::LayerChecksum;
 
 const MANIFEST_VERSION: u8 = 3;
+
+/// The kind of error for a new checkpoint that would not load. It is discarded, and the next one is a full one.
+pub const VERIFICATION_FAILED: io::ErrorKind = io::ErrorKind::InvalidData;
 
 /// The cost of writing one key to a checkpoint, measured in keys scanned for changes.
 const KEY_SCANS_PER_KEY_WRITE: u64 = 8;
@@ -62,6 +69,9 @@ pub struct CheckpointMeta {
     /// Whether this node's log may end before the checkpoint, because the checkpoint came from another node or was
     /// written while the log waited for disk space.
     pub is_ahead_of_log: bool,
+    /// Whether the checkpoint was verified after each of its layers. Not part of the manifest row, which earlier
+    /// releases must read after a rollback.
+    pub(super) is_verified: bool,
     /// The base, then the incremental layers, oldest first.
     pub(super) layers: Vec<Layer>,
 }
@@ -94,7 +104,8 @@ impl CheckpointMeta {
     pub(super) fn allows_incremental(&self) -> bool {
         let base_bytes = self.layers.first().map_or(0, |base| base.bytes);
         let layer_bytes = self.total_bytes() - base_bytes;
-        self.layers.len() <= CHECKPOINT_LAYERS_MAX
+        self.is_verified
+            && self.layers.len() <= CHECKPOINT_LAYERS_MAX
             && layer_bytes <= base_bytes / CHECKPOINT_LAYER_BYTES_DIVISOR
     }
 
@@ -105,6 +116,13 @@ impl CheckpointMeta {
             true => self.total_bytes() / KEY_SCANS_PER_KEY_WRITE,
             false => self.total_bytes(),
         }
+    }
+
+    /// The error for a read that has `found` another number of entries.
+    pub(super) fn entry_count_error(&self, found: u64) -> Fatal {
+        let (name, expected) = (keyspace_name(self.generation), self.entry_count);
+        let what = format!("checkpoint {name}: found {found} entries, expected {expected}");
+        Fatal::Corrupt { what }
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
@@ -173,6 +191,7 @@ impl CheckpointMeta {
             generation,
             entry_count,
             is_ahead_of_log,
+            is_verified: false,
             layers: (0..layers)
                 .map(|_| read_layer(&mut reader))
                 .collect::<Result<_, _>>()?,
@@ -181,6 +200,18 @@ impl CheckpointMeta {
 }
 
 impl Layer {
+    /// For each slot, the mask of the databases in which the rows of older layers remain valid.
+    pub fn inherited_databases_by_slot(&self) -> Vec<u16> {
+        let mut inherited = vec![0; SLOTS];
+        for range in &self.inherited_ranges {
+            let slots = range.slot_first as usize..(range.slot_end as usize).min(SLOTS);
+            for mask in inherited.get_mut(slots).unwrap_or_default() {
+                *mask |= range.database_mask;
+            }
+        }
+        inherited
+    }
+
     /// The name of the fjall keyspace that holds this layer's rows.
     pub fn keyspace_name(&self) -> String {
         keyspace_name(self.generation)
@@ -251,6 +282,7 @@ mod tests {
             generation: 12,
             entry_count: 7,
             is_ahead_of_log: true,
+            is_verified: false,
             layers: vec![
                 layer(10, 4096, vec![]),
                 layer(12, 100, vec![inherited_ranges, inherited_ranges]),
@@ -280,6 +312,7 @@ mod tests {
     #[test]
     fn a_full_checkpoint_is_required_once_layers_are_too_many_or_too_large() {
         let mut meta = sample_meta();
+        meta.is_verified = true;
         let layer = meta.layers[1].clone();
         assert!(meta.allows_incremental());
         assert_eq!(

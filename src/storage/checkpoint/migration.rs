@@ -63,6 +63,7 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     )?;
     failpoint("image-written");
     let meta = CheckpointMeta {
+        is_verified: false,
         origin: CheckpointPosition {
             term: old.term,
             leader: old.leader,

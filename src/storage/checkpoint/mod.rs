@@ -13,6 +13,7 @@
 //! | fjall keyspace | row key | row value |
 //! |---|---|---|
 //! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
+//! | `manifest` | `verified` | a copy of `newest`, unless a release that verifies nothing wrote one of the layers |
 //! | `image-<generation>` | slot, database, row type and Redis key, see `row.rs` | a checksum, then a chunk record |
 //!
 //! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Each layer lists the slot ranges and
@@ -31,7 +32,9 @@
 //!   Producers wait asynchronously for capacity.
 //! - A large value is written, read and transferred in parts.
 //! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint a key count. A corrupt
-//!   checkpoint is rejected with an error that names the row, and is never repaired.
+//!   checkpoint is rejected with an error that names the row. Only one known kind of damage is repaired (`repair/`).
+//! - A checkpoint is read back, with all its layers, before the manifest names it. Only a verified checkpoint gets
+//!   incremental ones on top.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
 //!   write poisons it.
 //!
@@ -58,6 +61,8 @@ mod meta;
 mod migration;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod queue;
+#[cfg(not(feature = "sim"))]
+mod repair;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod row;
 #[cfg(not(feature = "sim"))]
@@ -75,8 +80,10 @@ mod writer;
 pub use export::{CheckpointReader, Export};
 #[cfg(not(feature = "sim"))]
 pub use import::Import;
-pub use meta::{CheckpointMeta, CheckpointPosition};
+pub use meta::{CheckpointMeta, CheckpointPosition, VERIFICATION_FAILED};
 pub use queue::PutError;
+#[cfg(not(feature = "sim"))]
+pub use repair::{Damage, HiddenKey};
 #[cfg(feature = "sim")]
 pub use simulated::{CheckpointDb, CheckpointReader, ChunkSink, Export, Import, Store, Writer};
 pub use snapshot_reader::{SnapshotPoll, SnapshotReader};

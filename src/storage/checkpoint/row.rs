@@ -30,7 +30,7 @@
 //! with the record's total length (8 bytes). They are numbered from 0 without gaps, and may have any size.
 
 use std::collections::HashSet;
-use std::ops::AddAssign;
+use std::ops::{AddAssign, Range};
 
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -122,6 +122,17 @@ impl RowPrefix {
     pub fn as_bytes(&self) -> &[u8] {
         &self.buffer[..self.length as usize]
     }
+}
+
+/// The keys of the removal rows that sorted run number `run` has in `slots`.
+pub(super) fn removal_rows(run: u16, slots: &Range<u16>) -> Range<fjall::UserKey> {
+    let row_key = |slot| {
+        [REMOVED_SLOT, run, slot]
+            .map(u16::to_be_bytes)
+            .as_flattened()
+            .into()
+    };
+    row_key(slots.start)..row_key(slots.end)
 }
 
 /// The shortened name of an overlong key, or `None` if the key is stored verbatim.

@@ -81,6 +81,7 @@ impl PendingCheckpoint {
         let mut layers = previous.map_or(Vec::new(), |(meta, _)| meta.layers.clone());
         layers.push(layer.clone());
         let meta = CheckpointMeta {
+            is_verified: true,
             origin: self.origin.clone(),
             generation: layer.generation,
             entry_count: merged.expected_entries,

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use fjall::Keyspace;
 
 use crate::base::disk;
 use crate::base::error::Fatal;
@@ -18,11 +19,13 @@ use crate::base::limits::CHECKPOINT_STORE_RETRY_MS;
 use crate::base::sync::Mutex;
 use crate::data::value::Digest;
 use crate::rt::{self, cross_thread};
+use crate::storage::lsm::fatal_to_io_error;
 
 use super::database::CheckpointDb;
-use super::meta::{CheckpointMeta, CheckpointPosition};
+use super::load::read_checkpoint;
+use super::meta::{CheckpointMeta, CheckpointPosition, VERIFICATION_FAILED};
 use super::queue::{Queue, WorkItem};
-use super::run_writer::SortedRunWriter;
+use super::run_writer::{LayerSummary, SortedRunWriter};
 use super::writer::Writer;
 
 /// A node's checkpoints. Thread-safe; only one checkpoint is written at a time.
@@ -34,6 +37,17 @@ pub struct Store {
     current_queue: Mutex<Weak<Queue>>,
     use_packed_rows: AtomicBool,
     thread: Option<JoinHandle<()>>,
+}
+
+/// Where a checkpoint's content comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CheckpointKind {
+    /// From this node's shards.
+    Local,
+    /// From another node. Always a full base.
+    Import,
+    /// From older layers (`repair/`). Always incremental.
+    Repair,
 }
 
 /// A request to the checkpoint thread to write one checkpoint.
@@ -98,27 +112,28 @@ impl Store {
     /// # Errors
     /// `WouldBlock` while another checkpoint is being written or cleaned up.
     pub fn start(&self, origin: CheckpointPosition) -> io::Result<Writer> {
-        self.start_local_or_import(origin, false)
+        self.start_of_kind(origin, CheckpointKind::Local)
     }
 
-    /// Like [`Store::start`]. `is_import` is true if the content comes from another node.
-    pub(super) fn start_local_or_import(
+    /// Like [`Store::start`], for any kind.
+    pub(super) fn start_of_kind(
         &self,
         origin: CheckpointPosition,
-        is_import: bool,
+        kind: CheckpointKind,
     ) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             let reason = "another checkpoint is being written";
             return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
         }
-        // A received checkpoint is always a full base.
-        let newest = self
-            .newest()
-            .filter(|newest| !is_import && newest.allows_incremental());
+        let newest = self.newest().filter(|newest| match kind {
+            CheckpointKind::Local => newest.allows_incremental(),
+            CheckpointKind::Import => false,
+            CheckpointKind::Repair => true,
+        });
         let queue = Arc::new(Queue::new(newest.map(|newest| newest.origin.index)));
         let job = WriteJob {
             origin,
-            is_import,
+            is_import: kind == CheckpointKind::Import,
             use_packed_rows: queue.previous_checkpoint_index().is_none()
                 && self.use_packed_rows.load(Ordering::Relaxed),
             queue: queue.clone(),
@@ -201,14 +216,23 @@ fn run_jobs(
         let result = write_checkpoint(checkpoint_db, &job, generation);
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
-        if let Err(error) = result {
-            // Do not log a full disk for a local checkpoint: the node retries the checkpoint, and logs the first
-            // failure itself.
-            if !is_full || job.is_import {
-                tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
+        match result {
+            Ok(()) => {}
+            // The storage engine is still usable in these two cases. The node reports the first.
+            Err(error) if error.kind() == VERIFICATION_FAILED && !job.is_import => {
+                checkpoint_db.require_full_checkpoint();
+                job.queue.fail(&error);
             }
-            job.queue.fail(&error);
-            checkpoint_db.close();
+            Err(error) if error.kind() == io::ErrorKind::Interrupted && job.queue.is_aborted() => {}
+            Err(error) => {
+                // Do not log a full disk for a local checkpoint: the node retries the checkpoint, and logs the first
+                // failure itself.
+                if !is_full || job.is_import {
+                    tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
+                }
+                job.queue.fail(&error);
+                checkpoint_db.close();
+            }
         }
         if let Err(error) = checkpoint_db.remove_unreferenced_layers() {
             tracing::warn!(%error, "cannot remove a superseded checkpoint");
@@ -244,7 +268,7 @@ impl Drop for JobGuard<'_> {
     }
 }
 
-/// Writes one checkpoint and publishes it in the manifest.
+/// Writes one checkpoint, verifies it and publishes it in the manifest.
 fn write_checkpoint(
     checkpoint_db: &CheckpointDb,
     job: &WriteJob,
@@ -256,7 +280,13 @@ fn write_checkpoint(
         match job.queue.take() {
             WorkItem::Chunk(chunk) => run_writer.add_chunk(chunk)?,
             WorkItem::SyncAndVerify(request) => {
-                let verified = sync_and_verify(&mut run_writer, request.digest);
+                let verified =
+                    sync_and_verify(&mut run_writer, request.digest).and_then(|summary| {
+                        job.read_back(
+                            checkpoint_db,
+                            &job.assemble(checkpoint_db, &keyspace, summary)?,
+                        )
+                    });
                 let failure = clone_error(&verified);
                 // A caller that dropped the receiver also aborts the checkpoint.
                 let _ = request.result_sender.send(verified);
@@ -269,14 +299,12 @@ fn write_checkpoint(
     let summary = run_writer.complete();
     drop(run_writer);
     let result = summary.and_then(|summary| {
-        let is_ahead_of_log = job.is_import || job.queue.is_ahead_of_log();
-        let origin = (job.origin.clone(), is_ahead_of_log);
-        let mut result = checkpoint_db.publish(
-            (&database, &keyspace),
-            origin,
-            job.queue.previous_checkpoint_index(),
-            summary.clone(),
-        );
+        let checkpoint = job.assemble(checkpoint_db, &keyspace, summary.clone())?;
+        // A received checkpoint was read back before Raft accepted it.
+        if !job.is_import {
+            job.read_back(checkpoint_db, &checkpoint)?;
+        }
+        let mut result = checkpoint_db.publish(&database, checkpoint);
         drop((database, keyspace));
         // Raft has already accepted a checkpoint that was received from another node, so an error would stop the node
         // until a restart. Retry instead.
@@ -294,11 +322,55 @@ fn write_checkpoint(
     failure.map_or(Ok(()), Err)
 }
 
+impl WriteJob {
+    fn assemble(
+        &self,
+        checkpoint_db: &CheckpointDb,
+        keyspace: &Keyspace,
+        summary: LayerSummary,
+    ) -> io::Result<(CheckpointMeta, Vec<Keyspace>)> {
+        let origin = (
+            self.origin.clone(),
+            self.is_import || self.queue.is_ahead_of_log(),
+        );
+        checkpoint_db.assemble(
+            keyspace,
+            origin,
+            self.queue.previous_checkpoint_index(),
+            summary,
+        )
+    }
+
+    /// Reads all layers as a starting node would, which verifies their rows and the number of entries.
+    fn read_back(
+        &self,
+        checkpoint_db: &CheckpointDb,
+        (meta, keyspaces): &(CheckpointMeta, Vec<Keyspace>),
+    ) -> io::Result<()> {
+        let discard = |_| match self.queue.is_aborted() {
+            true => Err(Fatal::Setup("the checkpoint was aborted".into())),
+            false => Ok(()),
+        };
+        let read = read_checkpoint(checkpoint_db, meta, keyspaces, 1, |_| discard, |_, _| {});
+        read.map_err(|error| match fatal_to_io_error(error) {
+            error if self.queue.is_aborted() => io::Error::new(io::ErrorKind::Interrupted, error),
+            error if disk::is_resource_exhausted(&error) => error,
+            error => io::Error::new(
+                VERIFICATION_FAILED,
+                format!("the new checkpoint failed its verification: {error}"),
+            ),
+        })
+    }
+}
+
 /// Makes a received checkpoint's data durable and verifies it against the sending node's digest.
-fn sync_and_verify(run_writer: &mut SortedRunWriter<'_>, digest: Digest) -> io::Result<()> {
+fn sync_and_verify(
+    run_writer: &mut SortedRunWriter<'_>,
+    digest: Digest,
+) -> io::Result<LayerSummary> {
     let summary = run_writer.complete()?;
     if summary.digest == digest {
-        return Ok(());
+        return Ok(summary);
     }
     let message = format!(
         "the received checkpoint has {} entries with digest {}, expected {} with {digest}",

@@ -60,13 +60,13 @@ impl Writer {
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
 
-    /// Publishes the checkpoint once the submitted chunks are synced. Call after every sink is done: later chunks are
-    /// rejected.
+    /// Publishes the checkpoint once the submitted chunks are synced and verified. Call after every sink is done: later
+    /// chunks are rejected.
     ///
     /// If cancelled, either the old or the new checkpoint remains, intact.
     ///
     /// # Errors
-    /// The write failed. The previous checkpoint remains.
+    /// The write or the [verification](super::VERIFICATION_FAILED) failed. The previous checkpoint remains.
     pub async fn finish(mut self) -> io::Result<CheckpointMeta> {
         let (outcome, done) = oneshot::channel();
         self.is_finishing = true;

@@ -9,4 +9,5 @@ pub mod order;
 mod pause;
 mod reads;
 mod replay_memory;
+mod restarts;
 mod shards;

@@ -192,3 +192,14 @@ tests:
             exp_annotations: {summary: The archive of a has a new gap}
       - alertname: QuorateArchiveGap
         eval_time: 65m
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_checkpoint_verification_failures_total{instance="a"}', values: 0x5 1x5}
+      - {series: 'quorate_checkpoint_verification_failures_total{instance="ok"}', values: 0x10}
+    alert_rule_test:
+      - alertname: QuorateCheckpointCorrupt
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: A checkpoint of a failed its verification}

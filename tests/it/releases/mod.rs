@@ -4,6 +4,7 @@
 mod archives;
 mod binary;
 mod cluster;
+mod damaged;
 mod data;
 mod fixture;
 mod migration;

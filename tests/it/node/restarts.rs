@@ -1,0 +1,100 @@
+//! What a node with several shards has acknowledged must survive its checkpoints, and a restart with any core count.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::kit::{Server, Value, eventually, integer, ok};
+
+fn expect_same_data_after_restarts(server: &mut Server) {
+    let digest = server.client().run("DEBUG DIGEST");
+    for cores in [5, 1, 2] {
+        server.kill();
+        server.launch_with_cores(cores);
+        assert_eq!(server.client().run("DEBUG DIGEST"), digest, "{cores} cores");
+    }
+}
+
+#[test]
+fn watch_of_an_absent_key_replays_alike_after_a_cross_shard_deletion_in_its_slot() {
+    let mut server = Server::start(4, &[]);
+    let mut client = server.client();
+    let deletions = [
+        "BLPOP urgent % 1",
+        "LMPOP 2 urgent % LEFT",
+        "SUNIONSTORE % none",
+    ];
+    for user in 0..90 {
+        let inbox = format!("{{{user}}}inbox");
+        assert_eq!(client.run(&format!("RPUSH {inbox} job")), integer(1));
+        client.run(&deletions[user % deletions.len()].replace('%', &inbox));
+        assert_eq!(client.run(&format!("WATCH {{{user}}}order")), ok());
+        client.run("MULTI");
+        client.run(&format!("SET {{{user}}}order paid"));
+        assert_eq!(client.run("EXEC"), Value::Array(vec![ok()]));
+    }
+    assert_eq!(client.run("DBSIZE"), integer(90));
+    expect_same_data_after_restarts(&mut server);
+}
+
+#[test]
+fn a_key_that_a_nested_command_names_twice_stays_in_the_checkpoint() {
+    let mut server = Server::start(5, &[]);
+    let mut client = server.client();
+    client.run("SETRANGE ballast 1000000 x");
+    assert_eq!(client.run("MSET a 1 b 2 c 3 d 4 e 5 x 6"), ok());
+    assert_eq!(client.run("SAVE"), ok());
+    for lines in [
+        "EVAL_RO return(redis.call('MGET',unpack(KEYS))) 8 a b c d e x x b",
+        "MULTI; DBSIZE; EXISTS a b b c c d d; EXEC",
+        "MULTI; DBSIZE; COPY a b DB 0; COPY a e DB 0; EXEC",
+    ] {
+        let replies = Vec::from_iter(lines.split("; ").map(|line| client.run(line)));
+        assert!(
+            matches!(replies.last(), Some(Value::Array(_))),
+            "{replies:?}"
+        );
+        client.run("INCR other");
+        assert_eq!(client.run("SAVE"), ok());
+    }
+    assert!(
+        !server.output().contains("verification"),
+        "{}",
+        server.output()
+    );
+    expect_same_data_after_restarts(&mut server);
+}
+
+/// The files below `path`, each after its size.
+fn files(path: &Path) -> Vec<(u64, PathBuf)> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries
+            .flatten()
+            .flat_map(|entry| files(&entry.path()))
+            .collect(),
+        Err(_) => vec![(path.metadata().map_or(0, |file| file.len()), path.into())],
+    }
+}
+
+#[test]
+fn a_checkpoint_on_a_corrupt_base_is_replaced_by_a_full_one_and_reported() {
+    let mut server = Server::start(4, &[]);
+    let mut client = server.client();
+    client.run("SETRANGE ballast 1000000 x");
+    assert_eq!(client.run("SAVE"), ok());
+    let tables = files(&server.directory().join("data/checkpoint/keyspaces"));
+    let (bytes, base) = tables.into_iter().max().unwrap();
+    let base = OpenOptions::new().write(true).open(base).unwrap();
+    base.write_all_at(b"damage", bytes / 2).unwrap();
+    for _ in 0..2 {
+        client.run("INCR counter");
+        assert_eq!(client.run("SAVE"), ok());
+        assert_eq!(client.info_field("checkpoint_verification_failures"), "1");
+    }
+    eventually("the report", || {
+        server
+            .output()
+            .contains("writing a full checkpoint instead")
+    });
+    expect_same_data_after_restarts(&mut server);
+}
