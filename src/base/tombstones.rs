@@ -62,13 +62,11 @@ impl Tombstones {
         }
     }
 
-    /// Sets [`Tombstones::last_deletion`], and returns its previous value.
-    pub fn replace(&mut self, slot: u16, version: u64) -> u64 {
-        let previous = self.last_deletion(slot);
-        if previous != version {
+    /// Like [`Tombstones::record`], but allocates and copies nothing if the slot has that version already.
+    pub fn set_last_deletion(&mut self, slot: u16, version: u64) {
+        if self.last_deletion(slot) != version {
             self.record(slot, version);
         }
-        previous
     }
 
     /// The version of the last deletion of a single key in `slot`, or 0 if none.

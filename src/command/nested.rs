@@ -99,7 +99,7 @@ fn with_borrowed_keys<R>(
 ) -> R {
     let mut loans = Vec::with_capacity(keys_by_shard.len());
     for (shard, keys) in keys_by_shard {
-        let loan = context.other_keyspaces[shard].lend(keys);
+        let loan = context.other_keyspaces[shard].lend(keys, context.shard);
         loans.push((shard, context.keyspace.attach_loan(loan)));
     }
     let result = action(&mut Context {
@@ -112,7 +112,9 @@ fn with_borrowed_keys<R>(
         ..*context
     });
     for (shard, loan) in loans {
-        context.other_keyspaces[shard].take_back(context.keyspace.detach_loan(loan));
+        context
+            .keyspace
+            .return_loan_to(&mut context.other_keyspaces[shard], loan);
     }
     result
 }

@@ -69,11 +69,10 @@ impl Shard {
         if !involved.contains(self.id) {
             return StepOutcome::Done;
         }
+        // A further loan of a lent slot would overtake the reads that wait for that slot, and could starve them.
+        let borrower = self.held_reads.is_empty().then_some(coordinator);
         if self.keyspace.has_lent_slots()
-            && (scope > KeyScope::Named
-                || local_keys
-                    .iter()
-                    .any(|key| self.keyspace.is_slot_lent(key.slot())))
+            && (scope > KeyScope::Named || !self.keyspace.are_available(&local_keys, borrower))
         {
             return StepOutcome::Stalled;
         }
@@ -88,7 +87,7 @@ impl Shard {
             let empty = Keyspace::new(0);
             Loan::Keyspace(Box::new(std::mem::replace(&mut self.keyspace, empty)))
         } else {
-            Loan::Slots(self.keyspace.lend(local_keys))
+            Loan::Slots(self.keyspace.lend(local_keys, coordinator))
         };
         host.send(
             coordinator,

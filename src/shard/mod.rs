@@ -14,8 +14,9 @@
 //! Invariants
 //! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the
 //!   command. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
-//! - While a slot is lent, later commands and reads of any key in it wait. A read that bypasses the log also waits
-//!   for commands that run as subrequests (`router.rs`). So a cross-shard command is atomic for every reader.
+//! - While a slot is lent, only its borrower runs commands on it; all others, and reads, wait. A read that bypasses the
+//!   log also waits for commands that run as subrequests (`router.rs`). So a cross-shard command is atomic for every
+//!   reader.
 //! - While another node's checkpoint is being installed, all work waits until every shard has loaded its part. No
 //!   client sees the new state of one shard and then the old state of another.
 //! - This module does not depend on Raft or sockets.
@@ -27,9 +28,9 @@
 //! |---|---|---|
 //! | the tombstone, which is an absent key's version | a slot | the loan, which carries it |
 //! | other keys of a slot (`SORT BY`, confined scripts) | a slot | waiting until the shard has no slot lent |
-//! | any other key, key counts | a keyspace | the same on every shard, which then runs the command or lends its keyspace |
+//! | any other key, key counts | a keyspace | waiting until no shard has a slot lent |
 //! | unconfirmed pops | the shard that ran the pop | reading them only on all keyspaces |
-//! | the catalog, the last flush or `SWAPDB`, cancelled pops | every shard, as a copy | changing all copies at one log position |
+//! | the catalog, the last flush or `SWAPDB`, cancelled pops | every shard | changing all copies at one log position |
 //!
 //! Routing requests to shards, and replies back to clients, is done in `node/`.
 

@@ -73,7 +73,7 @@ impl Shard {
         }
         if self.is_installing_snapshot
             || self.suspended_by.is_some()
-            || self.keyspace.is_in_lent_slot(&key.1)
+            || self.keyspace.is_value_lent(key.0, &key.1)
         {
             return self.waiting.unchecked_keys.push(key);
         }

@@ -635,8 +635,8 @@ impl Shard {
         let mut spans = std::mem::take(&mut self.spans);
         let lent = mutation::parse_args(bytes, header, &mut spans).is_some_and(|args| {
             let mut lent = false;
-            let scope = for_each_db_key(&self.catalog, spec, header.db, args, &mut |_, key| {
-                lent |= self.keyspace.is_in_lent_slot(key);
+            let scope = for_each_db_key(&self.catalog, spec, header.db, args, &mut |db, key| {
+                lent |= self.keyspace.is_in_lent_slot(db, key);
             });
             lent || scope > KeyScope::Named
         });

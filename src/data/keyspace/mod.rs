@@ -26,8 +26,6 @@ mod entry;
 mod expiry;
 mod export;
 mod key_counts;
-#[cfg(test)]
-mod loan_bugs;
 mod prefetch;
 mod propagation;
 mod read_sample;
@@ -47,10 +45,10 @@ pub use database::Database;
 pub use digest::ScanOrderRange;
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
 pub use export::{ExportProgress, ExportStep};
-#[cfg(test)]
-pub use loan_bugs::{LoanBug, PLANTED_LOAN_BUG};
 pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
+#[cfg(test)]
+pub use slot_loan::{LoanBug, PLANTED_LOAN_BUG};
 pub use slot_loan::{LoanKey, SlotLoan};
 pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, Table};
@@ -62,7 +60,7 @@ pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 use crate::base::limits::DATABASES;
 
 use dirty_keys::DirtyKeys;
-use slot_loan::LentSlots;
+use slot_loan::OpenLoans;
 use snapshot::LoadingValue;
 
 /// The databases of one shard.
@@ -71,7 +69,8 @@ pub struct Keyspace {
     pub unconfirmed_pops: UnconfirmedPops,
     /// While a checkpoint is loaded: the large value whose parts are arriving.
     loading_value: Option<Box<LoadingValue>>,
-    lent_slots: LentSlots,
+    /// Boxed, because a script swaps keyspaces for each call.
+    open_loans: Option<Box<OpenLoans>>,
 }
 
 impl Keyspace {
@@ -82,7 +81,7 @@ impl Keyspace {
             databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
             unconfirmed_pops: UnconfirmedPops::new(),
             loading_value: None,
-            lent_slots: None,
+            open_loans: None,
         }
     }
 
@@ -92,7 +91,7 @@ impl Keyspace {
             databases: Vec::new(),
             unconfirmed_pops: UnconfirmedPops::new(),
             loading_value: None,
-            lent_slots: None,
+            open_loans: None,
         }
     }
 
@@ -132,7 +131,7 @@ impl Keyspace {
             databases: std::mem::replace(&mut self.databases, empty),
             unconfirmed_pops: std::mem::take(&mut self.unconfirmed_pops),
             loading_value: self.loading_value.take(),
-            lent_slots: self.lent_slots.take(),
+            open_loans: self.open_loans.take(),
         }
     }
 

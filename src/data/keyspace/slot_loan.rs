@@ -1,39 +1,44 @@
 //! Lends hash slots to another shard's keyspace, for a command whose keys span shards.
 //!
-//! The unit of a loan is the slot, because the keys of a slot share a tombstone (`base/tombstones.rs`): deleting one
-//! changes what `WATCH` sees of the others. Only the tombstones and the keys that the command names are moved, but the
-//! owner must run no command on any key of a lent slot.
+//! The unit of a loan is a slot of one database, because its keys share a tombstone (`base/tombstones.rs`): deleting
+//! one changes what `WATCH` sees of the others. Only the tombstone and the keys that the command names are moved, but
+//! the owner must run no command on any key of a lent slot. It may lend further keys of that slot to the same borrower,
+//! which runs the commands in log order and still has the tombstone.
 //!
-//! A loan passes through [`Keyspace::lend`] on the owner, [`Keyspace::attach_loan`] and [`Keyspace::detach_loan`] on the
-//! borrower, and [`Keyspace::take_back`] on the owner. There is no other way to move a key between shards.
+//! A loan passes through [`Keyspace::lend`] on the owner, [`Keyspace::attach_loan`] and [`Keyspace::detach_loan`] on
+//! the borrower, and [`Keyspace::take_back`] on the owner. There is no other way to move a key between shards.
 
-use foldhash::HashSet;
+use foldhash::HashMap;
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::slot::slot_of;
 
 use super::Keyspace;
 use super::entry::Entry;
 
-/// A key that a command names. Sorts by slot, then by database.
+/// A key that a command names.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct LoanKey {
+    hash: u64,
     slot: u16,
-    pub(super) db: u8,
-    pub(super) name: Box<[u8]>,
+    db: u8,
+    name: Box<[u8]>,
 }
 
 impl LoanKey {
     pub fn new(db: u8, name: &[u8]) -> LoanKey {
         LoanKey {
+            hash: hash_of(db, name),
             slot: slot_of(name),
             db,
             name: name.into(),
         }
     }
+}
 
-    pub fn slot(&self) -> u16 {
-        self.slot
-    }
+fn hash_of(db: u8, name: &[u8]) -> u64 {
+    xxh3_64_with_seed(name, db.into())
 }
 
 /// A loan on its way to the borrower, or back to the owner. It has each key once.
@@ -49,61 +54,117 @@ struct LentKey {
     /// `None` if the key is absent, and while the loan is attached.
     entry: Option<Entry>,
     existed_when_lent: bool,
-    /// Only the first key of each slot and database carries their tombstone.
+    /// `None` if the borrower has got the slot's tombstone with an earlier key.
     tombstone: Option<u64>,
 }
 
-/// The slots that a keyspace has lent. Boxed, because a script swaps keyspaces for each call.
-pub(super) type LentSlots = Option<Box<HashSet<u16>>>;
+/// What a keyspace has lent.
+#[derive(Default)]
+pub(super) struct OpenLoans {
+    /// By database and slot.
+    slots: HashMap<(u8, u16), LentSlot>,
+    /// One hash for each lent key. A collision only makes a command wait.
+    key_hashes: HashTable<u64>,
+}
+
+struct LentSlot {
+    borrower: usize,
+    key_count: usize,
+}
+
+impl OpenLoans {
+    fn has_key(&self, hash: u64) -> bool {
+        self.key_hashes.find(hash, |lent| *lent == hash).is_some()
+    }
+
+    /// Returns whether `key` is the only lent key of its slot.
+    fn add(&mut self, key: &LoanKey, borrower: usize) -> bool {
+        self.key_hashes
+            .insert_unique(key.hash, key.hash, |hash| *hash);
+        let slot = self.slots.entry((key.db, key.slot)).or_insert(LentSlot {
+            borrower,
+            key_count: 0,
+        });
+        slot.key_count += 1;
+        slot.key_count == 1
+    }
+
+    /// `None` if the key is not lent.
+    fn remove(&mut self, key: &LoanKey) -> Option<()> {
+        self.key_hashes
+            .find_entry(key.hash, |lent| *lent == key.hash)
+            .ok()?
+            .remove();
+        let slot = self.slots.get_mut(&(key.db, key.slot))?;
+        slot.key_count -= 1;
+        if slot.key_count == 0 {
+            self.slots.remove(&(key.db, key.slot));
+        }
+        Some(())
+    }
+}
 
 impl Keyspace {
     #[inline]
-    pub fn has_lent_slots(&self) -> bool {
-        self.lent_slots
-            .as_ref()
-            .is_some_and(|lent| !lent.is_empty())
+    fn open_loans(&self) -> Option<&OpenLoans> {
+        self.open_loans
+            .as_deref()
+            .filter(|loans| !loans.slots.is_empty())
     }
 
     #[inline]
-    pub fn is_slot_lent(&self, slot: u16) -> bool {
-        self.lent_slots
-            .as_ref()
-            .is_some_and(|lent| lent.contains(&slot))
+    pub fn has_lent_slots(&self) -> bool {
+        self.open_loans().is_some()
     }
 
     /// Whether a command on `key` must wait for a loan.
     #[inline]
-    pub fn is_in_lent_slot(&self, key: &[u8]) -> bool {
+    pub fn is_in_lent_slot(&self, db: u8, key: &[u8]) -> bool {
         #[cfg(test)]
-        if super::loan_bugs::ignores_loan(key) {
-            return false;
+        if PLANTED_LOAN_BUG.get() == Some(LoanBug::WaitOnlyForLentKeys) {
+            return self.is_value_lent(db, key);
         }
-        self.has_lent_slots() && self.is_slot_lent(slot_of(key))
+        self.open_loans()
+            .is_some_and(|loans| loans.slots.contains_key(&(db, slot_of(key))))
     }
 
-    /// Lends the slots of `keys`, which may repeat. No version changes. O(keys × log keys).
+    /// Whether the value of `key` may be on another shard. No command may rely on this alone.
+    pub fn is_value_lent(&self, db: u8, key: &[u8]) -> bool {
+        self.open_loans()
+            .is_some_and(|loans| loans.has_key(hash_of(db, key)))
+    }
+
+    /// Whether `keys` can be used now. Their slots may be lent only to shard `borrower`, and only for other keys.
+    pub fn are_available(&self, keys: &[LoanKey], borrower: Option<usize>) -> bool {
+        self.open_loans().is_none_or(|loans| {
+            keys.iter().all(|key| {
+                let slot = loans.slots.get(&(key.db, key.slot));
+                slot.is_none_or(|slot| Some(slot.borrower) == borrower && !loans.has_key(key.hash))
+            })
+        })
+    }
+
+    /// Lends the slots of `keys`, which may repeat, to shard `borrower`. No version changes. O(keys × log keys).
     ///
     /// # Panics
-    /// If one of the slots is already lent.
-    pub fn lend(&mut self, mut keys: Vec<LoanKey>) -> SlotLoan {
+    /// Unless the keys [are available](Keyspace::are_available).
+    pub fn lend(&mut self, mut keys: Vec<LoanKey>, borrower: usize) -> SlotLoan {
+        assert!(
+            self.are_available(&keys, Some(borrower)),
+            "a key or a slot is lent twice"
+        );
         keys.sort_unstable();
         #[cfg(test)]
-        self.plant_loan_bug(&keys);
-        keys.dedup();
-        let lent_slots = self.lent_slots.get_or_insert_default();
-        let mut previous = None;
-        let take = |key: LoanKey| {
-            let previous = previous.replace((key.slot, key.db));
-            if previous.is_none_or(|(slot, _)| slot != key.slot) {
-                assert!(
-                    lent_slots.insert(key.slot),
-                    "slot {} is lent twice",
-                    key.slot
-                );
+        if PLANTED_LOAN_BUG.get() == Some(LoanBug::RemoveRepeatedKeys) {
+            for pair in keys.windows(2).filter(|pair| pair[0] == pair[1]) {
+                self.db_mut(pair[0].db.into()).record_removal(&pair[0].name);
             }
+        }
+        keys.dedup();
+        let loans = self.open_loans.get_or_insert_default();
+        let take = |key: LoanKey| {
             let database = &mut self.databases[usize::from(key.db)];
-            let entry = database.unlink(&key.name);
-            let is_first = previous != Some((key.slot, key.db));
+            let (entry, is_first) = (database.unlink(&key.name), loans.add(&key, borrower));
             LentKey {
                 tombstone: is_first.then(|| database.tombstones.last_deletion(key.slot)),
                 existed_when_lent: entry.is_some(),
@@ -120,35 +181,43 @@ impl Keyspace {
         AttachedLoan(keys)
     }
 
-    /// Takes the keys and tombstones of a loan out again, as the command has left them.
+    /// Takes the keys of a loan out again, as the command has left them. Copies of the tombstones stay for the next
+    /// loan. They do no harm in a checkpoint, because a load takes the latest tombstone of each slot.
     pub fn detach_loan(&mut self, AttachedLoan(mut keys): AttachedLoan) -> SlotLoan {
         for lent in &mut keys {
             let database = self.db_mut(lent.key.db.into());
             lent.entry = database.unlink(&lent.key.name);
-            if let Some(tombstone) = &mut lent.tombstone {
-                *tombstone = database.tombstones.replace(lent.key.slot, 0);
-            }
+            lent.tombstone = Some(database.tombstones.last_deletion(lent.key.slot));
         }
         SlotLoan(keys)
     }
 
-    /// Ends a loan that this keyspace has made.
+    /// Ends a loan in the middle of a script or transaction. It leaves no copy of a tombstone, which could sort after
+    /// the one that the rest of this write records.
+    pub fn return_loan_to(&mut self, owner: &mut Keyspace, loan: AttachedLoan) {
+        let loan = self.detach_loan(loan);
+        for LentKey { key, .. } in &loan.0 {
+            self.db_mut(key.db.into())
+                .tombstones
+                .set_last_deletion(key.slot, 0);
+        }
+        owner.take_back(loan);
+    }
+
+    /// Ends a loan that this keyspace has made. The loans of a slot must end in the order in which they were made.
     ///
     /// # Panics
-    /// If one of its slots is not lent.
+    /// If one of its keys is not lent.
     pub fn take_back(&mut self, SlotLoan(keys): SlotLoan) {
-        let mut previous_slot = None;
         for mut lent in keys {
-            let LoanKey { slot, db, name } = &lent.key;
-            if previous_slot.replace(*slot) != Some(*slot) {
-                let was_lent = self
-                    .lent_slots
-                    .as_mut()
-                    .is_some_and(|lent| lent.remove(slot));
-                assert!(was_lent, "slot {slot} is returned, but was not lent");
-            }
+            let removed = self
+                .open_loans
+                .as_mut()
+                .and_then(|loans| loans.remove(&lent.key));
+            assert!(removed.is_some(), "a key is returned, but was not lent");
             if lent.existed_when_lent && lent.entry.is_none() {
-                self.db_mut((*db).into()).record_removal(name);
+                self.db_mut(lent.key.db.into())
+                    .record_removal(&lent.key.name);
             }
             self.put_lent_key(&mut lent);
         }
@@ -157,10 +226,53 @@ impl Keyspace {
     fn put_lent_key(&mut self, lent: &mut LentKey) {
         let database = self.db_mut(lent.key.db.into());
         if let Some(tombstone) = lent.tombstone {
-            database.tombstones.replace(lent.key.slot, tombstone);
+            database
+                .tombstones
+                .set_last_deletion(lent.key.slot, tombstone);
         }
         if let Some(entry) = lent.entry.take() {
             database.put_entry(entry);
         }
+    }
+}
+
+/// A bug that a test plants, to show that its checks can fail.
+#[cfg(test)]
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum LoanBug {
+    /// A command on one shard runs while other keys of its slots are lent.
+    WaitOnlyForLentKeys,
+    /// A key that a command names twice is recorded as removed.
+    RemoveRepeatedKeys,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub static PLANTED_LOAN_BUG: std::cell::Cell<Option<LoanBug>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_loan_of_a_slot_sees_the_deletion_in_the_first() {
+        let (mut owner, mut borrower) = (Keyspace::new(0), Keyspace::new(0));
+        let keys = |name: &str| vec![LoanKey::new(0, name.as_bytes())];
+        owner.db_mut(0).set_string(b"{a}1", b"value", 1);
+        let first = owner.lend(keys("{a}1"), 1);
+        for (name, shard) in [("{a}1", Some(1)), ("{a}2", Some(2)), ("{a}2", None)] {
+            assert!(!owner.are_available(&keys(name), shard));
+        }
+        let second = owner.lend(keys("{a}2"), 1);
+        let first = borrower.attach_loan(first);
+        assert!(borrower.db_mut(0).remove(b"{a}1", 0, 7).is_some());
+        owner.take_back(borrower.detach_loan(first));
+        assert!(owner.is_in_lent_slot(0, b"{a}1"));
+        let second = borrower.attach_loan(second);
+        assert_eq!(borrower.db(0).version_of(b"{a}2", 0), 7);
+        owner.take_back(borrower.detach_loan(second));
+        assert!(!owner.has_lent_slots());
+        assert_eq!(owner.db(0).version_of(b"{a}3", 0), 7);
     }
 }

@@ -120,7 +120,7 @@ fn a_value_is_stored_as_it_was_whatever_happens_to_its_key() {
         |keyspace, key| drop(keyspace.db_mut(2).remove(key, 0, 11)),
         |keyspace, key| keyspace.db_mut(2).set_string(key, b"replaced", 11),
         |keyspace, key| {
-            let loan = keyspace.lend(vec![LoanKey::new(2, key)]);
+            let loan = keyspace.lend(vec![LoanKey::new(2, key)], 1);
             keyspace.take_back(loan);
         },
         |keyspace, key| {

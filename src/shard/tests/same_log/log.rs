@@ -68,6 +68,9 @@ impl RandomLog {
     }
 
     pub fn add_entry(&mut self) {
+        if self.rng.below(4) == 0 {
+            self.add_loans_of_one_slot();
+        }
         for _ in 0..1 + self.rng.below(30) {
             let db = u8::from(self.rng.below(5) == 0);
             let keys = [(); 3].map(|()| requests::key(&mut self.rng, Group::Generic));
@@ -89,6 +92,16 @@ impl RandomLog {
         self.end_entry();
     }
 
+    /// Adds transactions that each watch and delete keys, all in the same two slots, so that their loans overlap.
+    fn add_loans_of_one_slot(&mut self) {
+        for _ in 0..4 {
+            let keys = ["{a}", "{x}"].map(|tag| format!("{tag}{}", self.rng.below(9)).into_bytes());
+            let command = |name: &str| encode(0, &vec![name.into(), keys[1].clone()]);
+            let arguments = [self.watch(0, &keys), command("INCR"), command("DEL")];
+            self.push_internal(EXEC_ID, 0, &arguments);
+        }
+    }
+
     /// An encoded command, or a script that calls one.
     fn random_command(&mut self, db: u8) -> Vec<u8> {
         let (spec, now_ms) = (requests::command(&mut self.rng), self.now_ms());
@@ -107,9 +120,9 @@ impl RandomLog {
         encode(db, &[&head[..], &keys, &words].concat())
     }
 
-    /// Adds a transaction, which has watched some of `keys` since the previous entry.
-    fn add_transaction(&mut self, db: u8, keys: &[Vec<u8>]) {
-        let (watched_count, now_ms) = (self.rng.below(keys.len()), self.now_ms());
+    /// The argument of a transaction that has watched `keys` since the previous entry.
+    fn watch(&self, db: u8, keys: &[Vec<u8>]) -> Vec<u8> {
+        let now_ms = self.now_ms();
         let watch = |key: &Vec<u8>| WatchedKey {
             db,
             version: self
@@ -119,8 +132,13 @@ impl RandomLog {
                 .version_of(key, now_ms),
             key: key[..].into(),
         };
-        let watched = Vec::from_iter(keys[..watched_count].iter().map(watch));
-        let mut arguments = vec![encode_watched_keys(&watched)];
+        encode_watched_keys(&Vec::from_iter(keys.iter().map(watch)))
+    }
+
+    /// Adds a transaction that watches some of `keys`.
+    fn add_transaction(&mut self, db: u8, keys: &[Vec<u8>]) {
+        let watched_count = self.rng.below(keys.len());
+        let mut arguments = vec![self.watch(db, &keys[..watched_count])];
         for _ in 0..1 + self.rng.below(4) {
             let other_db = db ^ u8::from(self.rng.below(10) == 0);
             arguments.push(self.random_command(other_db));

@@ -139,6 +139,7 @@ fn values(spec: &Spec, name: &str, kind: &str) -> &'static [&'static str] {
         ("min" | "max", _) if spec.name.contains("lex") => &["-", "+", "[a", "(b"],
         ("id", _) if spec.name == "xreadgroup" => &[">", ">", "0"],
         ("id" | "last-id" | "stream-id", _) => &["0", "1-1", "1-1", "5-0"],
+        ("start" | "end" | "min-idle-time", _) if spec.group == Group::Stream => &["0", "1", "5"],
         (_, "pattern") => &["*", "{b}*", "{x}*", "#"],
         (_, "integer") => &["-1", "0", "1", "1", "2", "3", "300"],
         (_, "double") => &["0", "1", "1.5", "2", "80"],
