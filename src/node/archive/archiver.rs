@@ -91,6 +91,14 @@ pub fn run(link: &Link) {
     }
 }
 
+/// Whether the timeline is older than a forced recovery of the group. Even if the log continues it, the recovered
+/// node's data need not be what a replay gives: it may have been salvaged, or have diverged.
+fn is_before_recovery(head: &Head, view: &LogView) -> bool {
+    let is_own_term = head.next_index > 0 && group_of(head.last_term) == view.group;
+    let epoch = head.epoch.or(is_own_term.then(|| epoch_of(head.last_term)));
+    epoch.is_some_and(|epoch| epoch < epoch_of(view.term))
+}
+
 fn publish_error(link: &Link, error: Option<&String>) {
     let before = std::mem::replace(&mut link.shared.lock().info.error, error.cloned());
     match (before, error) {
@@ -264,7 +272,7 @@ impl Archiver<'_> {
             return Ok(Continuity::Differs);
         }
         let is_same = match (head.next_index.checked_sub(1), view.last_purged) {
-            _ if head.next_index > view.next_index => false,
+            _ if head.next_index > view.next_index || is_before_recovery(head, view) => false,
             (None, None) => true,
             (None, Some(_)) => return Ok(Continuity::Purged),
             (Some(last), Some(purged)) if purged.index == last => purged.term == head.last_term,
@@ -345,6 +353,7 @@ impl Archiver<'_> {
             next_index: base.next_index(),
             last_term: base.last_term(),
             started_ms: base.time_ms,
+            epoch: Some(epoch_of(view.term)),
             writer: view.node_id,
             writer_directory: self.link.directory_id,
             slots: view.slots.clone(),
@@ -417,6 +426,9 @@ impl Archiver<'_> {
         mut segment: SegmentBuilder,
         view: &LogView,
     ) -> Result<SegmentBuilder, String> {
+        if is_before_recovery(&segment.head, view) {
+            return Err(DIFFERS_REASON.into());
+        }
         let mut is_within_entry = false;
         while segment.head.next_index < view.next_index && (is_within_entry || !segment.is_full()) {
             let records = self

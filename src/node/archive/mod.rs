@@ -11,7 +11,8 @@
 //!
 //! Invariants
 //! - Only applied entries are archived, so two nodes that write at once write the same.
-//! - A node appends only after it has found the archive's last entry in its own log.
+//! - A node appends only after it has found the archive's last entry in its own log, and no forced recovery has
+//!   happened since the timeline started.
 //! - Only a node with a read index starts a timeline, or declares the archive complete beyond its last entry.
 //! - No write waits for the archive, and the log is kept for it no longer than for a lagging follower.
 //!

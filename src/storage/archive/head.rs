@@ -19,6 +19,8 @@ pub struct Head {
     pub complete_ms: u64,
     /// When the timeline was started.
     pub started_ms: u64,
+    /// The group's epoch at that time; `None` if release 0.2.0 started the timeline or wrote to it.
+    pub epoch: Option<u32>,
     /// The time of its newest base; 0 until the first is stored.
     pub base_ms: u64,
     /// The id of the node that wrote this.
@@ -40,6 +42,7 @@ impl Head {
             "last_fingerprint": self.last_fingerprint,
             "complete_ms": self.complete_ms,
             "started_ms": self.started_ms,
+            "epoch": self.epoch,
             "base_ms": self.base_ms,
             "writer": self.writer,
             "writer_directory": self.writer_directory,
@@ -56,6 +59,9 @@ impl Head {
             last_fingerprint: json["last_fingerprint"].as_u64(),
             complete_ms: json["complete_ms"].as_u64()?,
             started_ms: json["started_ms"].as_u64()?,
+            epoch: json["epoch"]
+                .as_u64()
+                .and_then(|epoch| epoch.try_into().ok()),
             base_ms: json["base_ms"].as_u64()?,
             writer: json["writer"].as_u64()?,
             writer_directory: json["writer_directory"].as_u64()?,

@@ -178,6 +178,29 @@ fn a_flush_of_all_groups_is_undone_and_a_lost_group_is_replaced() {
     );
 }
 
+/// The recovered node's data may have been salvaged, so the old bases cannot stand for it.
+#[test]
+fn a_forced_recovery_starts_a_timeline_even_if_the_log_continues_the_archive() {
+    let archive = Archive::new();
+    let mut cluster = start_with_keys(&archive);
+    split_off(&mut cluster, 1..2, 8192);
+    archive.catch_up(2);
+    cluster.stop(1);
+    expect_exit(&recover(&mut cluster, 1, "--as-group 8192 --yes"), 0, &[]);
+    cluster.start(1, &[]);
+    await_reply(&cluster, 1, "SET a 1", "OK");
+    eventually("a new timeline", || {
+        cluster.output(1).contains("the archive has a gap")
+    });
+    // The other group's archive must reach past the start of that timeline.
+    archive.catch_up(2);
+    archive.catch_up(2);
+    assert_eq!(
+        archive.restore("--until latest", 3).connection.run("GET a"),
+        bulk("1")
+    );
+}
+
 #[test]
 fn a_group_without_archive_dir_is_reported_and_fails_the_restore() {
     let (archive, mut cluster) = (Archive::new(), Cluster::on_loopback(2, 1, &[]));
