@@ -1,7 +1,7 @@
 //! The trigger for automatic checkpoints. One is due when, since the last one started, the log has grown by more than
 //! both a threshold and the estimated cost of the next checkpoint in bytes. So checkpoints never write more than the
 //! log did. In a cluster, a due checkpoint waits for its turn (`node/cluster/checkpoint_turn.rs`), but only until the
-//! log has grown twice as much.
+//! log has grown twice as much. A checkpoint is also due if the last one turns out to be corrupt.
 //!
 //! If a checkpoint fails, the log growth that it would have covered is added back to the counter, and the checkpoint is
 //! retried a second later.
@@ -68,10 +68,11 @@ impl StateMachine {
         let mut status = self.status.borrow_mut();
         status.growth.sample(log_bytes);
         let (grown_bytes, due_bytes) = (status.growth.grown_bytes, log_bytes_max.max(next_bytes));
-        let is_due = grown_bytes > due_bytes
+        let has_grown =
+            grown_bytes > due_bytes && self.sequencer.position().index > status.last_index;
+        let is_due = (has_grown || self.store.is_newest_corrupt())
             && !self.incoming.is_in_progress()
             && !self.is_splitting()
-            && self.sequencer.position().index > status.last_index
             && now_ms >= status.growth.next_attempt_ms;
         let phase = match self.is_writing_checkpoint() {
             true => CheckpointPhase::Writing,

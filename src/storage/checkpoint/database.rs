@@ -5,11 +5,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fjall::compaction::Leveled;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
+use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_LAYERS_MAX;
 use crate::base::sync::Mutex;
@@ -34,7 +35,7 @@ const SEQNO_DUMMY_WRITE_COUNT: usize = 64;
 
 const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_DUMMY_WRITE_COUNT);
 
-/// There is no block cache: rows are read once and in order, and a verification must not find the blocks of the last one.
+/// There is no block cache: rows are read once and in order, and each verification must read the files again.
 const CACHE_BYTES: u64 = 0;
 
 /// The journals are small, since only the manifest uses them.
@@ -53,6 +54,8 @@ pub(super) struct CheckpointDb {
     database: Mutex<Option<Database>>,
     /// See `Store::export_size_estimate`.
     pub export_bytes: AtomicU64,
+    /// The newest generation in which a reader has found corruption; 0 if none.
+    corrupt_generation: AtomicU64,
 }
 
 struct NewestCheckpoint {
@@ -69,6 +72,7 @@ impl CheckpointDb {
             newest: Mutex::default(),
             database: Mutex::default(),
             export_bytes: AtomicU64::new(0),
+            corrupt_generation: AtomicU64::new(0),
         };
         checkpoint_db.database()?;
         checkpoint_db
@@ -161,6 +165,33 @@ impl CheckpointDb {
             layers,
         };
         Ok((meta, keyspaces))
+    }
+
+    /// Records why a published checkpoint could not be read, if its files are the cause.
+    pub fn record_read_error(&self, meta: &CheckpointMeta, error: &Fatal) {
+        let is_corrupt = match error {
+            Fatal::Corrupt { .. } => true,
+            Fatal::Io { path, source, .. } => {
+                *path == self.dir && !disk::is_resource_exhausted(source)
+            }
+            Fatal::Setup(_) => false,
+        };
+        if is_corrupt
+            && self
+                .corrupt_generation
+                .fetch_max(meta.generation, Ordering::Relaxed)
+                < meta.generation
+        {
+            tracing::error!("cannot read the checkpoint; writing a new one: {error}");
+        }
+    }
+
+    pub fn is_newest_corrupt(&self) -> bool {
+        let corrupt = self.corrupt_generation.load(Ordering::Relaxed);
+        self.newest
+            .lock()
+            .as_ref()
+            .is_some_and(|newest| newest.meta.generation == corrupt)
     }
 
     /// Makes the next checkpoint a full one, because the layers of the newest one may be damaged.

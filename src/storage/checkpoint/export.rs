@@ -125,6 +125,7 @@ impl CheckpointReader {
             }
         };
         read_checkpoint(checkpoint_db, meta, keyspaces, 1, take, |_, _| {})
+            .inspect_err(|error| checkpoint_db.record_read_error(meta, error))
     }
 
     /// Reads, any number of times, the parts of a serialized value that [`CheckpointReader::read`] has announced.
@@ -233,7 +234,8 @@ impl PinnedCheckpoint {
             1,
             sink,
             extrapolate,
-        )?;
+        )
+        .inspect_err(|error| self.checkpoint_db.record_read_error(&self.meta, error))?;
         queue.put(lock_encoder().encode_end())
     }
 }

@@ -262,6 +262,11 @@ impl Store {
         Ok(Some(meta))
     }
 
+    /// Always false: the simulated store has no files.
+    pub fn is_newest_corrupt(&self) -> bool {
+        false
+    }
+
     /// Always false: the simulated store does not track disk space.
     pub fn ran_out_of_space(&self) -> bool {
         false

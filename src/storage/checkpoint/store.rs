@@ -171,6 +171,11 @@ impl Store {
         self.busy.ran_out_of_space.load(Ordering::Relaxed)
     }
 
+    /// Whether a reader, such as the transfer to a follower, has found the newest checkpoint corrupt.
+    pub fn is_newest_corrupt(&self) -> bool {
+        self.checkpoint_db.is_newest_corrupt()
+    }
+
     /// The newest complete checkpoint.
     pub fn newest(&self) -> Option<CheckpointMeta> {
         self.checkpoint_db.newest()

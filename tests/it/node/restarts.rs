@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::kit::{Server, Value, eventually, integer, ok};
+use crate::kit::{Cluster, Server, Value, eventually, integer, ok};
 
 fn expect_same_data_after_restarts(server: &mut Server) {
     let digest = server.client().run("DEBUG DIGEST");
@@ -76,16 +76,37 @@ fn files(path: &Path) -> Vec<(u64, PathBuf)> {
     }
 }
 
+fn corrupt_checkpoint(directory: &Path) {
+    let tables = files(&directory.join("checkpoint/keyspaces"));
+    let (bytes, base) = tables.into_iter().max().unwrap();
+    let base = OpenOptions::new().write(true).open(base).unwrap();
+    base.write_all_at(b"damage", bytes / 2).unwrap();
+}
+
+#[test]
+fn a_leader_replaces_a_corrupt_checkpoint_that_a_new_member_needs() {
+    let mut cluster = Cluster::on_loopback(2, 1, &[]).with_cores(&[4, 2]);
+    cluster.bootstrap(1);
+    let mut client = cluster.connect(0);
+    client.run("SETRANGE ballast 1000000 x");
+    assert_eq!(client.run("SAVE"), ok());
+    corrupt_checkpoint(cluster.directory(0));
+    cluster.start(1, &["--join", &cluster.address(0)]);
+    cluster.await_writable_voters(2);
+    cluster.expect_equal_digests();
+    assert_eq!(
+        cluster.info_field(0, "persistence", "checkpoint_verification_failures"),
+        "1"
+    );
+}
+
 #[test]
 fn a_checkpoint_on_a_corrupt_base_is_replaced_by_a_full_one_and_reported() {
     let mut server = Server::start(4, &[]);
     let mut client = server.client();
     client.run("SETRANGE ballast 1000000 x");
     assert_eq!(client.run("SAVE"), ok());
-    let tables = files(&server.directory().join("data/checkpoint/keyspaces"));
-    let (bytes, base) = tables.into_iter().max().unwrap();
-    let base = OpenOptions::new().write(true).open(base).unwrap();
-    base.write_all_at(b"damage", bytes / 2).unwrap();
+    corrupt_checkpoint(&server.directory().join("data"));
     for _ in 0..2 {
         client.run("INCR counter");
         assert_eq!(client.run("SAVE"), ok());
