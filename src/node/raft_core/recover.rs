@@ -41,6 +41,7 @@ use super::start::{
     MetaVoteStore, PersistentState, check_meta_complete, clear_loss_marker, configured_backend,
     listen, open_log,
 };
+use super::state_machine::meta_of;
 
 /// Reports a stopped node's log and the reachable members. With `--yes`, makes the node the first member of a new
 /// cluster. Returns the text for the operator.
@@ -177,14 +178,7 @@ pub async fn recover_with_storage(
         return Err(Fatal::Setup(reason.to_string()));
     }
     let failed = |error: io::Error| Fatal::Setup(format!("cluster recovery failed: {error}"));
-    let newest = store.newest().map(|meta| CheckpointMeta {
-        position: Position {
-            term: meta.origin.term,
-            leader: meta.origin.leader,
-            index: meta.origin.index,
-        },
-        membership: meta.origin.membership.into(),
-    });
+    let newest = store.newest().map(|meta| meta_of(&meta.origin));
     let survivor = SurvivorState::read(&*log, newest.as_ref())
         .await
         .map_err(failed)?;
@@ -242,6 +236,10 @@ pub async fn recover_with_storage(
             meta.put(GROUP_MAP_KEY, group.survey.map.encode_for_storage())
                 .await?;
         }
+        // New members must get the salvaged checkpoint, not the entries that it no longer matches.
+        if let (Some(_), Some(checkpoint)) = (recovery.salvage, &newest) {
+            log.purge(checkpoint.position).await?;
+        }
         fence::clear(&meta).await?;
         membership::reset_identity(&meta, member.id, group.cluster_id()).await
     };
@@ -270,8 +268,9 @@ fn operator_instructions(slots: &SlotSet, address: &str) -> String {
 }
 
 const NEEDLESS_SALVAGE_NOTICE: &str = "\
-Other voters are running. If they have a leader, start this node with an empty directory, which loses nothing. \
-Otherwise recover the cluster on one of them, or stop them to salvage this node.";
+Other voters are running. If they have a leader, start this node with an empty directory, which loses nothing; a \
+leader of an earlier release must first write a full checkpoint (docs/upgrading.md). Otherwise stop them, and recover \
+the cluster on the node with the longest log.";
 
 const DRY_RUN_NOTICE: &str = "\
 Acknowledged writes that this node lacks will be lost, and their number is unknown. If another node or its disk can be \

@@ -13,7 +13,7 @@ use crate::base::escape;
 use crate::base::slot::SLOTS;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
-use crate::storage::checkpoint::{Damage, HiddenKey, Store};
+use crate::storage::checkpoint::{Damage, HiddenKey, LayerSlots, Store};
 use crate::storage::log::directory::replace_file;
 
 /// The file in the data directory that lists the doubtful keys. Nothing reads it.
@@ -23,20 +23,21 @@ const DOUBTFUL_KEYS_FILE: &str = "doubtful-keys.txt";
 const SHOWN_KEYS_MAX: usize = 10;
 const SHOWN_CHARS_MAX: usize = 200;
 
-const CHOICES: &str = "Choose --salvage keep, which revives the deleted ones, or --salvage drop, which loses the live ones.";
+const CHOICES: &str = "\
+Choose --salvage keep, which revives the deleted ones, or --salvage drop, which loses the live ones: --yes needs one.";
 
 /// Repairs the checkpoint of a starting node, if it is damaged. Blocks.
 ///
 /// # Errors
 /// If keys are doubtful, or on a disk error. The checkpoint is then unchanged.
 pub fn repair_checkpoint(store: &Store) -> Result<(), Fatal> {
-    let Some(damage) = store.find_false_removals(stable_slots)? else {
+    let Some(damage) = store.find_false_removals(layer_slots)? else {
         return Ok(());
     };
     if !damage.doubtful_keys.is_empty() {
         let what = format!(
-            "{} If a majority of the other voters serves, start this node with an empty directory. Otherwise run it \
-             with --cluster-recover, which names the keys and explains the salvage",
+            "{} Keep this directory, and run the node with --cluster-recover: that dry run names the keys and the \
+             next steps",
             summary(&damage)
         );
         return Err(Fatal::Corrupt { what });
@@ -61,7 +62,7 @@ pub(super) fn with_salvage(
     options: &RecoveryOptions,
     recover: impl FnOnce(&RecoveryOptions) -> Result<String, Fatal>,
 ) -> Result<String, Fatal> {
-    let damage = store.find_false_removals(stable_slots)?;
+    let damage = store.find_false_removals(layer_slots)?;
     let Some(damage) = damage.filter(|damage| !damage.doubtful_keys.is_empty()) else {
         return match options.salvage {
             None => recover(options),
@@ -78,7 +79,11 @@ pub(super) fn with_salvage(
         (true, Some(salvage)) => {
             // In this order, a crash cannot leave a member of the old cluster with salvaged data.
             let recovered = recover(options)?;
-            store.repair(&damage, Some(salvage))?;
+            store.repair(&damage, Some(salvage)).map_err(|error| {
+                Fatal::Setup(format!(
+                    "{error}\nThe node has already left its cluster: repeat this command."
+                ))
+            })?;
             let done = if salvage == Salvage::Keep {
                 "kept"
             } else {
@@ -141,16 +146,25 @@ fn format_line(key: &HiddenKey) -> String {
     line + "\"\n"
 }
 
-/// The slots that the group has owned without interruption between two serialized catalogs.
-fn stable_slots(before: Option<&[u8]>, after: Option<&[u8]>) -> SlotSet {
+/// Compares the serialized catalogs of two consecutive layers.
+fn layer_slots(before: Option<&[u8]>, after: Option<&[u8]>) -> LayerSlots {
     let parse = |bytes: Option<&[u8]>| bytes.map_or(Ok(Catalog::default()), Catalog::from_bytes);
     let (Ok(before), Ok(after)) = (parse(before), parse(after)) else {
-        return SlotSet::empty();
+        return LayerSlots {
+            stable: SlotSet::empty(),
+            stored: SlotSet::all(),
+        };
     };
     let owned = before.owned_slots().intersection(after.owned_slots());
     let epoch =
         |catalog: &Catalog, slot| catalog.slot_owners().claim(slot).map(|claim| claim.epoch);
     let is_stable =
         |slot: &u16| owned.contains(*slot) && epoch(&before, *slot) == epoch(&after, *slot);
-    SlotSet::from_slots((0..SLOTS as u16).filter(is_stable))
+    LayerSlots {
+        stable: SlotSet::from_slots((0..SLOTS as u16).filter(is_stable)),
+        stored: match after.has_unowned_keys() {
+            true => SlotSet::all(),
+            false => after.kept_slots().clone(),
+        },
+    }
 }

@@ -378,7 +378,7 @@ fn position_of(origin: &CheckpointPosition) -> Position {
     }
 }
 
-fn meta_of(origin: &CheckpointPosition) -> CheckpointMeta {
+pub(super) fn meta_of(origin: &CheckpointPosition) -> CheckpointMeta {
     CheckpointMeta {
         position: position_of(origin),
         membership: Bytes::from(origin.membership.clone()),

@@ -83,7 +83,7 @@ pub use import::Import;
 pub use meta::{CheckpointMeta, CheckpointPosition, VERIFICATION_FAILED};
 pub use queue::PutError;
 #[cfg(not(feature = "sim"))]
-pub use repair::{Damage, HiddenKey};
+pub use repair::{Damage, HiddenKey, LayerSlots};
 #[cfg(feature = "sim")]
 pub use simulated::{CheckpointDb, CheckpointReader, ChunkSink, Export, Import, Store, Writer};
 pub use snapshot_reader::{SnapshotPoll, SnapshotReader};

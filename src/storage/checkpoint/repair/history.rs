@@ -9,7 +9,6 @@ use fjall::Keyspace;
 use crate::base::error::Fatal;
 use crate::base::limits::DATABASES;
 use crate::base::slot::slot_of;
-use crate::base::slot_set::SlotSet;
 use crate::base::tombstones::Tombstones;
 use crate::data::value::chunk::{EntryHead, Record};
 use crate::storage::checkpoint::database::CheckpointDb;
@@ -20,8 +19,8 @@ use crate::storage::checkpoint::row::{
     META_SLOT, REMOVAL_ROW_PREFIX_BYTES, RowPrefix, RowReader, hashed_name, removal_rows,
 };
 
-use super::HiddenKey;
 use super::proof::{Counts, History, NEVER, Suspect};
+use super::{HiddenKey, LayerSlots};
 
 /// The number of slots whose key names are in memory at a time.
 const SLOTS_PER_PASS: u16 = 256;
@@ -41,8 +40,7 @@ struct LayerState {
     inherited: Vec<u16>,
     tombstones: [Tombstones; DATABASES],
     catalog: Option<Vec<u8>>,
-    /// The slots in which every deletion since the previous layer has left a tombstone.
-    stable_slots: SlotSet,
+    slots: LayerSlots,
 }
 
 /// The newest entry of a key in the layers read so far.
@@ -80,9 +78,13 @@ impl NewestEntry {
         let (before, after, slot) = (tombstones(layer - 1), tombstones(layer), self.slot);
         let is_possible = before.slot_version(slot) != after.slot_version(slot)
             || self.has_expiry && after.covers_expiry(slot, self.version)
-            || !states[layer].stable_slots.contains(slot);
+            || !states[layer].slots.stable.contains(slot);
         self.hidden_from.get_or_insert(layer);
-        self.possible_deletions |= u32::from(is_possible) << layer;
+        self.possible_deletions |= u32::from(is_possible && self.may_be_live()) << layer;
+    }
+
+    fn may_be_live(&self) -> bool {
+        self.possible_deletions >> NEVER == 1
     }
 
     /// `end` is the layer that supersedes the entry, or the number of layers. `None` unless the entry is hidden.
@@ -144,17 +146,16 @@ impl<'c> LayerReader<'c> {
         result
     }
 
-    /// Reads all layers. See `Store::find_false_removals` for `stable_slots`.
+    /// Reads all layers. See `Store::find_false_removals` for `layer_slots`.
     pub fn history(
         &self,
-        stable_slots: impl Fn(Option<&[u8]>, Option<&[u8]>) -> SlotSet,
+        layer_slots: impl Fn(Option<&[u8]>, Option<&[u8]>) -> LayerSlots,
     ) -> Result<History, Fatal> {
         let (mut history, mut states) = (History::default(), Vec::<LayerState>::new());
         for layer in 0..self.meta.layers.len() {
             let (mut state, counts) = self.read_metadata(layer)?;
             if let Some(previous) = states.last() {
-                state.stable_slots =
-                    stable_slots(previous.catalog.as_deref(), state.catalog.as_deref());
+                state.slots = layer_slots(previous.catalog.as_deref(), state.catalog.as_deref());
             }
             states.push(state);
             history.counts.push(counts);
@@ -227,11 +228,13 @@ impl<'c> LayerReader<'c> {
                     }
                 }
             }
-            for entry in by_row_key
-                .values()
-                .filter(|entry| entry.hidden_from.is_none())
-            {
-                history.counts[layer].visible[usize::from(entry.key.db)] += 1;
+            for entry in by_row_key.values_mut() {
+                if entry.hidden_from.is_none() {
+                    history.counts[layer].visible[usize::from(entry.key.db)] += 1;
+                } else if entry.may_be_live() && !state.slots.stored.contains(entry.slot) {
+                    entry.possible_deletions =
+                        entry.possible_deletions & !(1 << NEVER) | 1 << layer;
+                }
             }
         }
         suspects.extend(

@@ -36,6 +36,15 @@ pub struct HiddenKey {
     layer: usize,
 }
 
+/// What splits and moves, which delete keys without a tombstone, have done up to a layer. By default, nothing.
+#[derive(Default)]
+pub struct LayerSlots {
+    /// The slots that none has touched since the previous layer.
+    pub stable: SlotSet,
+    /// The slots outside which the node had no keys.
+    pub stored: SlotSet,
+}
+
 /// The keys that a checkpoint lacks.
 pub struct Damage {
     /// The keys that were certainly not deleted.
@@ -51,14 +60,13 @@ impl Store {
     /// Looks for false removals in the newest checkpoint, if an earlier release wrote it. Blocks while it reads the
     /// checkpoint: once, or twice if it is damaged.
     ///
-    /// `stable_slots` gets the serialized catalogs of two consecutive layers. It returns the slots that no split or move
-    /// has touched in between, because those delete keys without a tombstone.
+    /// `layer_slots` gets the serialized catalogs of the previous layer and of the layer that it describes.
     ///
     /// # Errors
     /// The checkpoint is unreadable, or has damage of another kind.
     pub fn find_false_removals(
         &self,
-        stable_slots: impl Fn(Option<&[u8]>, Option<&[u8]>) -> SlotSet,
+        layer_slots: impl Fn(Option<&[u8]>, Option<&[u8]>) -> LayerSlots,
     ) -> Result<Option<Damage>, Fatal> {
         let checkpoint_db = self.checkpoint_db();
         let Some((meta, keyspaces)) = checkpoint_db.reopen_and_pin()? else {
@@ -73,7 +81,7 @@ impl Store {
             return Ok(None);
         }
         let reader = LayerReader::new(checkpoint_db, &meta, &keyspaces);
-        let history = reader.history(stable_slots)?;
+        let history = reader.history(layer_slots)?;
         let damage = proof::assess(history).ok_or_else(|| meta.entry_count_error(found))?;
         Ok(Some(damage))
     }

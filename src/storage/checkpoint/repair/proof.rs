@@ -1,8 +1,8 @@
 //! Decides which hidden entries are live, by counting.
 //!
-//! Each layer records how many keys each database had in memory. The keys that its rows lack are the hidden entries that
-//! were still live then. If that number is the lowest that the tombstones allow, every other removal was real; if it is
-//! the highest, none was. The same holds for its change from one layer to the next.
+//! Each layer records how many keys each database had in memory. The keys that its rows lack are the hidden entries
+//! that were still live then. If that number is the lowest that the tombstones allow, every other removal was real; if
+//! it is the highest, none was. The same holds for its change from one layer to the next.
 
 use std::ops::Range;
 

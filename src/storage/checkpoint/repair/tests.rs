@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::base::slot::slot_of;
 use crate::data::keyspace::{Keyspace, SnapshotProgress};
 use crate::data::value::{Text, Value};
 use crate::rt::test_rng::TestRng;
@@ -89,7 +90,7 @@ impl OldNode {
         self.store = None;
         self.store = Some(Store::open(self.dir.path()).unwrap());
         self.store()
-            .find_false_removals(|_, _| SlotSet::all())
+            .find_false_removals(|_, _| LayerSlots::default())
             .unwrap()
     }
 
@@ -173,7 +174,7 @@ fn counts_prove_a_key_live_despite_deletions_in_its_slot() {
 }
 
 #[test]
-fn a_key_that_a_move_may_have_dropped_is_doubtful() {
+fn a_key_that_a_move_may_have_dropped_is_doubtful_unless_its_slot_is_gone() {
     let mut node = OldNode::with_keys(&["{a}live", "moved"]);
     node.save(&[]);
     node.keyspace
@@ -182,11 +183,23 @@ fn a_key_that_a_move_may_have_dropped_is_doubtful() {
     node.set("{a}brief", b"value", 0);
     node.delete("{a}brief");
     node.save(&["{a}live"]);
-    let damage = node.store().find_false_removals(|_, _| SlotSet::empty());
+    let find = |stored: SlotSet| {
+        let slots = || LayerSlots {
+            stable: SlotSet::empty(),
+            stored: stored.clone(),
+        };
+        node.store()
+            .find_false_removals(|_, _| slots())
+            .unwrap()
+            .unwrap()
+    };
     assert_eq!(
-        names(&damage.unwrap().unwrap().doubtful_keys),
+        names(&find(SlotSet::all()).doubtful_keys),
         ["moved", "{a}live"]
     );
+    let damage = find(SlotSet::from_slots([slot_of(b"a")]));
+    assert!(damage.doubtful_keys.is_empty());
+    assert_eq!(names(&damage.live_keys), ["{a}live"]);
 }
 
 #[test]
