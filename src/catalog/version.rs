@@ -15,8 +15,12 @@ pub const SECOND: u16 = 2;
 /// splits that can be aborted, `WITH ONCE` and `pop-redelivery`.
 pub const THIRD: u16 = 3;
 
+/// A script that may write sees only logical state, and carries its node's `rename-command` lines. A `SCAN` cursor no
+/// longer names a shard.
+pub const FOURTH: u16 = 4;
+
 /// The newest version that this build supports. All earlier ones are supported too.
-pub const NEWEST: u16 = THIRD;
+pub const NEWEST: u16 = FOURTH;
 
 /// Advice for the operator when a version is unsupported.
 pub const ADVICE: &str = "start this node with the build that the cluster's other nodes run, or a \

@@ -2,7 +2,7 @@
 
 use crate::catalog::{Catalog, version};
 use crate::command::mutation::Trailer;
-use crate::command::{Group, Spec, by_id, custom, mutation};
+use crate::command::{Group, Renames, Spec, by_id, custom, may_run_scripts, mutation};
 use crate::net::resp::{Args, Error, Reply};
 use crate::shard::Caller;
 
@@ -64,7 +64,7 @@ pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> F
 }
 
 /// Appends a client's command in the log's encoding (see [`mutation`]). A script command also carries the name of the
-/// client's ACL user, unless that user is unrestricted.
+/// client's ACL user, unless that user is unrestricted, and this node's `rename-command` lines.
 #[inline]
 pub fn encode_client_command(
     client: &Client,
@@ -91,6 +91,9 @@ pub fn encode_client_command(
         .and_then(|pending| pending.counts.as_ref())
     {
         mutation::add_trailer(out, start, Trailer::SubscriberCounts, counts);
+    }
+    if may_run_scripts(command) && catalog.version() >= version::FOURTH {
+        mutation::add_trailer(out, start, Trailer::Renames, Renames::local().as_bytes());
     }
 }
 

@@ -4,7 +4,8 @@
 //! With `script-undeclared-keys slot` or `no`, every script is confined. With `yes`, a script is confined only if
 //! static analysis ([`lua::find_call_sites`]) proves that each `redis.call` names a constant command and takes its keys
 //! from `KEYS`. Such a script gives the same result on one shard as on all, so each node runs the analysis itself, and
-//! the result is not stored in the Raft log.
+//! the result is not stored in the Raft log. The analysis assumes that an original name means its original command or
+//! none, so it must not be used if [`Renames::reuse_a_name`](super::Renames::reuse_a_name).
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use super::families::script::effective_script_limits;
 use super::families::script::scripts::Sha;
 use super::multi_shard::MultiShardKind;
 use super::spec::{Keys, Spec};
-use super::table::by_name;
+use super::table::by_original_name;
 
 /// Identifies the code that a request runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +94,8 @@ fn is_provably_confined(source: &[u8], version: lua::Version) -> bool {
 }
 
 fn uses_declared_keys(call: &CallSite) -> bool {
-    let Some(spec) = by_name(&call.command).filter(|spec| spec.subcommands.is_empty()) else {
+    let Some(spec) = by_original_name(&call.command).filter(|spec| spec.subcommands.is_empty())
+    else {
         return false;
     };
     // These commands have no keys, and can run on any shard. `PUBLISH` is not among them, because the messages from one

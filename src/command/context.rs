@@ -1,16 +1,22 @@
 //! The execution context of a command handler.
 
+mod dataset;
+mod rng;
+
 use std::sync::Arc;
 
-use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::{Catalog, CatalogChange};
 use crate::data::acl::User;
 use crate::data::keyspace::{
-    ChangeSink, Database, EntryMut, EntryRef, Keyspace, PREFETCH_BATCH_LEN, StringMut, ValueMut,
-    WriteHandle,
+    ChangeSink, EntryMut, EntryRef, PREFETCH_BATCH_LEN, StringMut, ValueMut, WriteHandle,
 };
 use crate::data::value::{NonStringValue, StringRef, Value};
 use crate::net::resp::{Args, Error};
+
+use super::rename::Renames;
+
+pub use dataset::{Dataset, LocalShard, Visibility};
+pub use rng::Rng;
 
 /// How a command's scripts run; see `script_stop.rs`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,37 +26,9 @@ pub struct ScriptMode {
     pub skips_long_scripts: bool,
 }
 
-/// A deterministic random generator. For a write it is seeded from the log entry and the command's position in that
-/// entry, so every replica gets the same numbers. Reads share one generator per shard.
-#[derive(Debug, Clone)]
-pub struct Rng(u64);
-
-impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Rng(seed)
-    }
-
-    /// The next number (SplitMix64, Steele et al., OOPSLA 2014).
-    pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    /// A number in `0..bound`; `bound` is at least 1.
-    pub fn below(&mut self, bound: usize) -> usize {
-        ((self.next_u64() as u128 * bound.max(1) as u128) >> 64) as usize
-    }
-}
-
-/// The keyspace as one command sees it.
+/// Everything that one command can observe and change.
 pub struct Context<'c> {
-    pub keyspace: &'c mut Keyspace,
-    /// For a command that may touch any key: the keyspaces of all shards, by shard index, with a placeholder at this
-    /// shard's index. Empty for other commands.
-    pub other_keyspaces: &'c mut [Keyspace],
+    pub dataset: Dataset<'c>,
     /// The catalog (the replicated state other than keys: settings, users, scripts) at this log position.
     pub catalog: &'c Catalog,
     /// The new catalog, if the command changes it ([`Context::change_catalog`]).
@@ -69,9 +47,6 @@ pub struct Context<'c> {
     /// The command's log position, which becomes the version of every key that it changes.
     pub version: u64,
     pub rng: &'c mut Rng,
-    /// This keyspace's shard index. `SCAN` cursors encode it together with `shard_count`.
-    pub shard: usize,
-    pub shard_count: usize,
     /// Whether the client uses RESP3, in which some replies have a different structure.
     pub resp3: bool,
     /// Whether `maxmemory` was reached when the node accepted the command. If so, a script may not call `DENYOOM`
@@ -88,12 +63,16 @@ pub struct Context<'c> {
     pub script_mode: ScriptMode,
     /// Whether a script has called the command.
     pub in_script: bool,
+    /// Whether that script may write afterwards, so that the command's reply must be the same on every replica.
+    pub may_caller_write: bool,
     /// Whether the outermost command stores its reply (`WITH ONCE`), which must then be the same on every replica.
     pub is_reply_stored: bool,
     /// The size limit on a reply to the calling script's `redis.call`.
     pub reply_bytes_max: Option<u64>,
     /// The Pub/Sub subscriber counts that were stored with the command in the log ([`super::subscriber_counts`]).
     pub subscriber_counts: Option<&'c [u8]>,
+    /// The names by which a script calls commands.
+    pub renames: Renames<'c>,
 }
 
 /// The error for a command that spans an eventually consistent ("eventual") and a Raft-replicated database.
@@ -112,11 +91,6 @@ impl Context<'_> {
         }
     }
 
-    #[inline]
-    pub fn database(&self) -> &Database {
-        self.keyspace.db(self.db)
-    }
-
     /// Prefetches the next keys of a multi-key command that has reached `key_index`, counted from 0. Every `step`th
     /// argument is a key.
     #[inline]
@@ -124,7 +98,9 @@ impl Context<'_> {
         let first = 1 + key_index * step;
         if key_index.is_multiple_of(PREFETCH_BATCH_LEN) && args.len() > first + 2 * step {
             let keys = args.iter_from(first).step_by(step);
-            self.keyspace.prefetch(keys.map(|key| (self.db as u8, key)));
+            self.dataset
+                .keyspace
+                .prefetch(keys.map(|key| (self.db as u8, key)));
         }
     }
 
@@ -137,7 +113,7 @@ impl Context<'_> {
     /// Like [`Context::write_handle`], for database `db`.
     #[inline]
     pub fn write_handle_of(&mut self, db: usize) -> WriteHandle<'_> {
-        let database = self.keyspace.db_mut(db);
+        let database = self.dataset.keyspace.db_mut(db);
         WriteHandle::new(database, self.sink, db, self.expiry_cutoff_ms, self.version)
             .with_legacy_versions(self.is_legacy)
     }
@@ -183,13 +159,19 @@ impl Context<'_> {
     /// Looks up an unexpired key for a read.
     #[inline]
     pub fn entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
-        self.keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
+        self.dataset
+            .keyspace
+            .db(self.db)
+            .get(key, self.expiry_cutoff_ms)
     }
 
     /// Looks up an unexpired key without counting a hit or miss in `INFO`. Writes use it to inspect a key first.
     #[inline]
     pub fn peek_entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
-        self.keyspace.db(self.db).peek(key, self.expiry_cutoff_ms)
+        self.dataset
+            .keyspace
+            .db(self.db)
+            .peek(key, self.expiry_cutoff_ms)
     }
 
     /// Looks up an unexpired key for a write.
@@ -306,62 +288,6 @@ impl Context<'_> {
             .is_some_and(|entry| entry.value().is_empty_collection())
         {
             self.remove(key);
-        }
-    }
-
-    /// [`Context::entry`] for a key on any shard, such as one that the command computes while it runs.
-    pub fn entry_on_any_shard(&self, key: &[u8]) -> Option<EntryRef<'_>> {
-        let shard = self.shard_of(key);
-        let keyspace = match shard == self.shard {
-            true => &*self.keyspace,
-            false => &self.other_keyspaces[shard],
-        };
-        keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
-    }
-
-    /// Looks up a key in any database on any shard, even if expired, to inspect the state after a command.
-    pub fn entry_even_if_expired(&self, db: u8, key: &[u8]) -> Option<EntryRef<'_>> {
-        let shard = self.shard_of(key);
-        let keyspace = match shard == self.shard {
-            true => &*self.keyspace,
-            false => &self.other_keyspaces[shard],
-        };
-        keyspace.db(db.into()).peek(key, 0)
-    }
-
-    /// Runs `action` with the keyspace of the shard that owns `key`, so that it can modify or create the key.
-    pub fn on_shard_of<R>(&mut self, key: &[u8], action: impl FnOnce(&mut Context<'_>) -> R) -> R {
-        self.on_shard(self.shard_of(key), action)
-    }
-
-    /// Runs `action` on the keyspace of `shard`, which is this shard or one in `other_keyspaces`.
-    pub(super) fn on_shard<R>(
-        &mut self,
-        shard: usize,
-        action: impl FnOnce(&mut Context<'_>) -> R,
-    ) -> R {
-        if shard == self.shard {
-            return action(self);
-        }
-        let original = self.shard;
-        self.switch_shard(shard);
-        let result = action(self);
-        self.switch_shard(original);
-        result
-    }
-
-    /// Makes another shard's keyspace the current one, and puts this one back into `other_keyspaces`. O(1).
-    fn switch_shard(&mut self, shard: usize) {
-        std::mem::swap(self.keyspace, &mut self.other_keyspaces[shard]);
-        self.other_keyspaces.swap(shard, self.shard);
-        self.shard = shard;
-    }
-
-    /// The shard that owns a key, or this shard if `other_keyspaces` is empty.
-    fn shard_of(&self, key: &[u8]) -> usize {
-        match self.other_keyspaces {
-            [] => self.shard,
-            _ => shard_of(slot_of(key), self.shard_count),
         }
     }
 }

@@ -149,10 +149,10 @@ impl<'c> Division<'c> {
         if self.header.is_no_touch() {
             mutation::set_no_touch(&mut step);
         }
-        if let Some(counts) =
-            mutation::trailer(self.request, self.header, Trailer::SubscriberCounts)
-        {
-            mutation::add_trailer(&mut step, 0, Trailer::SubscriberCounts, counts);
+        for trailer in [Trailer::SubscriberCounts, Trailer::Renames] {
+            if let Some(bytes) = mutation::trailer(self.request, self.header, trailer) {
+                mutation::add_trailer(&mut step, 0, trailer, bytes);
+            }
         }
         step
     }

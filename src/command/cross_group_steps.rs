@@ -15,6 +15,7 @@ use super::cross_group::{
 };
 use super::fan_out::requested_slots;
 use super::mutation::{self, Trailer};
+use super::rename::Renames;
 use super::spec::{Outcome, Spec};
 use super::transaction::{
     EXEC_SPEC, RunQueued, are_watched_keys_unchanged, for_each_db_key_without_catalog,
@@ -138,6 +139,7 @@ fn finish(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Out
     (context.now_ms, context.expiry_cutoff_ms) = (lock.locked_ms, lock.locked_ms);
     (context.is_memory_full, context.is_no_touch) = (header.is_memory_full, header.is_no_touch());
     context.subscriber_counts = mutation::trailer(lock.command, header, Trailer::SubscriberCounts);
+    context.renames = Renames::of_command(lock.command, header);
     Ok(Reply::Array(run_queued_commands(context, part, run)))
 }
 
@@ -165,9 +167,9 @@ fn collect(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Re
         return Reply::NullArray;
     }
     for_each_db_key_without_catalog(&EXEC_SPEC, 0, part, &mut |db, key| {
-        let version = context.on_shard_of(key, |one| {
-            one.keyspace.db(db.into()).version_of(key, one.now_ms)
-        });
+        let version = context
+            .dataset
+            .version_of(db.into(), key, context.now_ms, false);
         versions.update(
             &context
                 .catalog

@@ -89,8 +89,9 @@ pub(super) fn deprecation(spec: &Spec, version: u16) -> Option<(&'static str, &'
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::Renames;
     use crate::command::golden::grammar::with_line_args;
-    use crate::command::introspect::command_at_version;
+    use crate::command::introspect::command_under;
     use crate::net::resp::{Protocol, encode};
 
     #[test]
@@ -104,7 +105,9 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             for line in [docs.as_str(), "command help"] {
-                let reply = with_line_args(line, |args| command_at_version(args, version).unwrap());
+                let reply = with_line_args(line, |args| {
+                    command_under(args, version, Renames::NONE).unwrap()
+                });
                 encode(&reply, Protocol::Resp2, &mut bytes);
             }
             assert_eq!(crc32fast::hash(&bytes), checksum, "version {version}");

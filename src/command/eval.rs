@@ -204,8 +204,7 @@ fn cache_script(
     if let Some(change) = catalog.change_to_store_script(sha.as_bytes(), body, false) {
         let evicted = change.rows.iter().filter(|row| row.value.is_none()).count() as u64;
         context.change_catalog(change)?;
-        let counter = &context.database().evicted_scripts;
-        counter.set(counter.get() + evicted);
+        context.count_evicted_scripts(evicted);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 
 use bytes::{Buf, BufMut};
 
-use crate::base::limits::{CLUSTER_SCAN_SHARD_KEYS_MIN, DATABASES};
+use crate::base::limits::DATABASES;
 use crate::base::metrics::KeyspaceInfo;
 use crate::base::slot::{Placement, slot_of};
 use crate::base::slot_set::SlotSet;
@@ -16,14 +16,14 @@ use crate::data::keyspace::{EntryRef, ScanOrderRange};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
-use super::families::keys::{ScanOptions, cursor_at, position_of_cursor, random_entry};
+use super::families::keys::{ScanOptions, position_of_cursor, random_entry};
 use super::group_split::parse_scan_range;
 use super::script_calls::RunNested;
 use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
 use super::transaction::decode_queued_command;
 
 /// `__scan slots cursor option..`, with the options of `SCAN`. The number is the shard's next cursor, and the string
-/// holds the keys; see [`take_scanned_key`].
+/// holds the keys; see [`merge_scan_parts`](super::merge_scan_parts).
 pub const SCAN_ID: u16 = 690;
 /// `__randomkey slots`. The string is a random key, and the number is its weight, or 0 if the shard has no key.
 pub const RANDOM_KEY_ID: u16 = 691;
@@ -93,22 +93,10 @@ fn part_reply(covered: &SlotSet, number: u64, string: Vec<u8>) -> Outcome<'stati
 fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let covered = covered_slots(context, args)?;
     let position = position_of_cursor(args.get(2))?;
-    let mut options = ScanOptions::parse(context, args.skip(1))?;
-    let share = options.count.div_ceil(context.shard_count);
-    options.count = share.max(options.count.min(CLUSTER_SCAN_SHARD_KEYS_MIN));
-    let (table, mut keys) = (context.database().table(), Vec::new());
-    let next = options.scan(context, position, key_filter(context, &covered), |key| {
-        keys.put_u64_le(cursor_at(table.hash(key).scan_position()));
-        keys.put_u32_le(key.len() as u32);
-        keys.put_slice(key);
-    })?;
-    part_reply(&covered, cursor_at(next), keys)
-}
-
-/// Takes the first key off a string of `__scan`. It comes with the last cursor from which a scan still finds it.
-pub fn take_scanned_key<'k>(keys: &mut &'k [u8]) -> Option<(u64, &'k [u8])> {
-    let (cursor, length) = (keys.try_get_u64_le().ok()?, keys.try_get_u32_le().ok()?);
-    Some((cursor, keys.split_off(..length as usize)?))
+    let options = ScanOptions::parse(context, args.skip(1))?;
+    let local = (context.require_local_shard()?, context.now_ms);
+    let (cursor, keys) = options.scan_part(local, position, key_filter(context, &covered))?;
+    part_reply(&covered, cursor, keys)
 }
 
 fn random_key<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -116,25 +104,22 @@ fn random_key<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (rng, is_covered) = (context.fork_rng(), key_filter(context, &covered));
     let is_wanted =
         |entry: &EntryRef<'_>| !entry.is_expired(context.now_ms) && is_covered(entry.key());
-    match random_entry(context, rng, is_wanted) {
-        Some(entry) => part_reply(
-            &covered,
-            context.database().len() as u64,
-            entry.key().into(),
-        ),
+    let local = context.require_local_shard()?;
+    match random_entry(local, rng, is_wanted) {
+        Some(entry) => part_reply(&covered, local.database.len() as u64, entry.key().into()),
         None => part_reply(&covered, 0, Vec::new()),
     }
 }
 
 fn count<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (covered, slice) = (covered_slots(context, args)?, parse_scan_range(args)?);
-    let (now_ms, prefix_bits_min) = (context.now_ms, context.keyspace.range_prefix_bits_min());
-    let counts = if slice == ScanOrderRange::ALL && context.latest_catalog().stores_only(&covered) {
-        std::array::from_fn(|db| context.keyspace.db(db).key_counts(db, now_ms))
+    let is_whole = slice == ScanOrderRange::ALL && context.latest_catalog().stores_only(&covered);
+    let (now_ms, keyspace) = (context.now_ms, context.require_local_keyspace()?);
+    let prefix_bits_min = keyspace.range_prefix_bits_min();
+    let counts = if is_whole {
+        std::array::from_fn(|db| keyspace.db(db).key_counts(db, now_ms))
     } else if slice.prefix_bits() >= prefix_bits_min {
-        context
-            .keyspace
-            .key_counts_in_range(slice, &covered, now_ms)
+        keyspace.key_counts_in_range(slice, &covered, now_ms)
     } else {
         return part_reply(&covered, prefix_bits_min.into(), Vec::new());
     };

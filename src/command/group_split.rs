@@ -169,19 +169,19 @@ fn drop_unowned_keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let slots = slots_if_unchanged(context, args)?;
     Ok(Reply::count(
         context
-            .keyspace
+            .dataset
             .retain_slots(parse_scan_range(args)?, &slots),
     ))
 }
 
 fn measure_slot_sizes<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut weights = Vec::new();
-    context
-        .keyspace
-        .for_each_in_range(parse_scan_range(args)?, |_, entry| {
-            weights.extend(slot_of(entry.key()).to_le_bytes());
-            weights.extend((entry.allocated_bytes() as u64).to_le_bytes());
-        });
+    let keyspace = context.require_local_keyspace()?;
+    let inspector = keyspace.inspector();
+    keyspace.for_each_in_range(parse_scan_range(args)?, |_, entry| {
+        weights.extend(slot_of(entry.key()).to_le_bytes());
+        weights.extend((inspector.allocated_bytes(entry) as u64).to_le_bytes());
+    });
     Ok(Reply::Array(vec![Reply::bulk_owned(weights)]))
 }
 

@@ -9,7 +9,7 @@ use crate::net::resp::Reply;
 use super::docs::Docs;
 use super::spec::Spec;
 use super::syntax::usage;
-use super::table::public_commands;
+use super::table::CLIENT_COMMANDS;
 
 /// Lists a container's subcommands with their summaries. Empty for any other command.
 pub fn help(container: &str) -> Reply<'static> {
@@ -21,7 +21,8 @@ pub(super) fn help_at_version(container: &str, version: u16) -> Reply<'static> {
     type LinesByContainer = Vec<(&'static str, Vec<String>)>;
     static LINES_BY_VERSION: LazyLock<[LinesByContainer; 2]> = LazyLock::new(|| {
         [version::SECOND, version::THIRD].map(|version| {
-            public_commands()
+            CLIENT_COMMANDS
+                .iter()
                 .filter(|spec| !spec.subcommands.is_empty())
                 .map(|spec| (spec.name, help_lines(spec, version)))
                 .collect()
@@ -68,7 +69,10 @@ mod tests {
 
     #[test]
     fn help_lists_every_subcommand_of_every_container_command() {
-        for spec in public_commands().filter(|spec| !spec.subcommands.is_empty()) {
+        for spec in CLIENT_COMMANDS
+            .iter()
+            .filter(|spec| !spec.subcommands.is_empty())
+        {
             let Reply::Array(lines) = help(spec.name) else {
                 panic!("{} has no help", spec.name)
             };

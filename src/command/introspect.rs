@@ -10,11 +10,11 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 use super::access::Access;
 use super::docs::{Docs, deprecation};
 use super::help::help_at_version;
-use super::levels::parse_with_prefix;
-use super::resolve::{by_full_name, resolve};
+use super::levels::parse_with_prefix_under;
+use super::rename::Renames;
+use super::resolve::{by_full_name_under, resolve_with};
 use super::spec::{Category, Flags, Group, Keys, Spec};
 use super::syntax::arguments;
-use super::table::public_commands;
 use super::tips::tips;
 
 /// Handles `COMMAND` and its subcommands. `args` start with `COMMAND` and have passed [`resolve`](super::resolve()).
@@ -22,14 +22,22 @@ use super::tips::tips;
 /// # Errors
 /// Invalid arguments, with Redis' error messages.
 pub fn command(args: Args<'_>) -> Result<Reply<'static>, Error> {
-    command_at_version(args, version::supported())
+    command_under(args, version::supported(), Renames::local())
 }
 
-/// Like [`command`], but describes the commands as of the cluster version `version`. Scripts need this: they run on
-/// every replica, and must get the same reply whichever build the replica runs.
-pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
-    let all = || public_commands().filter(move |spec| spec.version <= version);
-    let find = |name| by_full_name(name).filter(|spec| spec.version <= version);
+/// Like [`command`], but describes the commands as of a cluster version, and under some node's `renames`. Scripts
+/// need this: they run on every replica, and must get the same reply whatever its build and its settings.
+pub(super) fn command_under(
+    args: Args<'_>,
+    version: u16,
+    renames: Renames<'_>,
+) -> Result<Reply<'static>, Error> {
+    let all = || {
+        renames
+            .commands()
+            .filter(move |spec| spec.version <= version)
+    };
+    let find = |name| by_full_name_under(name, renames).filter(|spec| spec.version <= version);
     let info = |spec| info_reply(spec, version);
     let Some(word) = args.try_get(1) else {
         return Ok(Reply::Array(all().map(info).collect()));
@@ -44,9 +52,11 @@ pub(super) fn command_at_version(args: Args<'_>, version: u16) -> Result<Reply<'
         ),
         b"docs" if args.len() == 2 => docs_by_name(all(), version),
         b"docs" => docs_by_name(args.iter_from(2).filter_map(find), version),
-        b"list" => list_reply(args, version)?,
-        b"getkeys" => getkeys(args.skip(2), version, |key, _| Reply::bulk_owned(key))?,
-        b"getkeysandflags" => getkeys(args.skip(2), version, |key, access| {
+        b"list" => list_reply(args, version, renames)?,
+        b"getkeys" => getkeys(args.skip(2), version, renames, |key, _| {
+            Reply::bulk_owned(key)
+        })?,
+        b"getkeysandflags" => getkeys(args.skip(2), version, renames, |key, access| {
             Reply::Array(vec![
                 Reply::bulk_owned(key),
                 simple_string_set(access.flags()),
@@ -340,7 +350,7 @@ pub(super) fn group_name(group: Group) -> &'static str {
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN glob]`.
-fn list_reply(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
+fn list_reply(args: Args<'_>, version: u16, renames: Renames<'_>) -> Result<Reply<'static>, Error> {
     let filter: Box<dyn Fn(&Spec) -> bool> = match args.len() {
         2 => Box::new(|_| true),
         5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|_| false),
@@ -355,7 +365,8 @@ fn list_reply(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
         _ => return Err(Error::SYNTAX),
     };
     Ok(Reply::Array(
-        public_commands()
+        renames
+            .commands()
             .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
             .filter(|spec| spec.version <= version && filter(spec))
             .map(|spec| bulk(spec.name))
@@ -367,13 +378,15 @@ fn list_reply(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
 fn getkeys(
     args: Args<'_>,
     version: u16,
+    renames: Renames<'_>,
     render: impl Fn(&[u8], Access) -> Reply<'static>,
 ) -> Result<Reply<'static>, Error> {
+    let resolve = |args| resolve_with(args, |name| renames.find(name));
     let since_v2 = version >= version::SECOND;
     let name = args.try_get(0).unwrap_or_default();
-    let spec = match (super::by_name(name), args.try_get(1)) {
+    let spec = match (renames.find(name), args.try_get(1)) {
         (Some(container), Some(word)) if !container.subcommands.is_empty() => {
-            by_full_name(&[name, b"|", word].concat())
+            by_full_name_under(&[name, b"|", word].concat(), renames)
         }
         (spec, _) => spec,
     };
@@ -388,7 +401,9 @@ fn getkeys(
         ));
     }
     let mut found = Vec::new();
-    let prefix = parse_with_prefix(args).ok().filter(|_| spec.name == "with");
+    let prefix = parse_with_prefix_under(args, renames)
+        .ok()
+        .filter(|_| spec.name == "with");
     let once = prefix.and_then(|(options, _)| options.once);
     // Before cluster version 3, `ONCE` is a syntax error, and all keys of `WITH` are reported as only read.
     let (command, args) = match prefix {

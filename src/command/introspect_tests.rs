@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::command::golden::grammar::with_line_args;
+use crate::command::public_commands;
 use crate::net::resp::{Protocol, encode};
 
 fn run_command(line: &str, protocol: Protocol) -> String {
@@ -166,7 +167,9 @@ fn getkeys_returns_the_keys_of_a_request() {
 #[test]
 fn command_replies_are_unchanged_at_cluster_version_1() {
     let at_v1 = |line: &str| {
-        let reply = with_line_args(line, |args| command_at_version(args, version::FIRST));
+        let reply = with_line_args(line, |args| {
+            command_under(args, version::FIRST, Renames::NONE)
+        });
         let mut out = Vec::new();
         encode(
             &reply.unwrap_or_else(Reply::from),

@@ -50,17 +50,13 @@ impl KeyMisses {
         }
         KeyMisses {
             absent_keys,
-            misses_before: context.database().hits_and_misses().1,
+            misses_before: context.miss_counter(),
         }
     }
 
     /// The absent keys that the command actually looked up: the first `n`, where `n` is the number of misses it caused.
     pub fn into_missed_keys(mut self, context: &Context<'_>) -> Vec<Text> {
-        let new_misses = context
-            .database()
-            .hits_and_misses()
-            .1
-            .saturating_sub(self.misses_before);
+        let new_misses = context.miss_counter().saturating_sub(self.misses_before);
         self.absent_keys.truncate(new_misses as usize);
         self.absent_keys
     }

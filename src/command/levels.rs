@@ -9,9 +9,9 @@ use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::RELEASE_SLOTS_ID;
 use super::handover::RECORD_RECOVERY_ID;
 use super::once::Once;
+use super::rename::Renames;
 use super::resolve::resolve;
 use super::spec::{Flags, Group, KeyScope, Keys, Spec};
-use super::table::by_name;
 use super::transaction::{CATALOG_CHANGE_ID, ERROR_REPLY_ID};
 use super::user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID};
 
@@ -59,6 +59,13 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
 /// # Errors
 /// An invalid or repeated option, a missing command, or a nested `WITH`.
 pub fn parse_with_prefix(args: Args<'_>) -> Result<(WithOptions<'_>, usize), Error> {
+    parse_with_prefix_under(args, Renames::local())
+}
+
+pub(super) fn parse_with_prefix_under<'a>(
+    args: Args<'a>,
+    renames: Renames<'_>,
+) -> Result<(WithOptions<'a>, usize), Error> {
     let mut options = WithOptions::default();
     let mut arg_index = 1;
     loop {
@@ -77,7 +84,7 @@ pub fn parse_with_prefix(args: Args<'_>) -> Result<(WithOptions<'_>, usize), Err
             let (level, used) = parse_consistency(args.skip(arg_index + 1))?;
             options.consistency = Some(level);
             arg_index += 1 + used;
-        } else if is_once_option(args, arg_index) {
+        } else if is_once_option(args, arg_index, renames) {
             if options.once.is_some() {
                 return Err(Error::SYNTAX);
             }
@@ -94,8 +101,8 @@ pub fn parse_with_prefix(args: Args<'_>) -> Result<(WithOptions<'_>, usize), Err
 }
 
 /// Whether an argument is the keyword `ONCE`. After another option, a custom or renamed command of that name wins.
-fn is_once_option(args: Args<'_>, arg_index: usize) -> bool {
-    args.is(arg_index, "once") && (arg_index == 1 || by_name(b"once").is_none())
+fn is_once_option(args: Args<'_>, arg_index: usize, renames: Renames<'_>) -> bool {
+    args.is(arg_index, "once") && (arg_index == 1 || renames.find(b"once").is_none())
 }
 
 fn parse_once(args: Args<'_>, key_index: usize) -> Result<Once<'_>, Error> {

@@ -6,6 +6,7 @@
 //! - A handler is a synchronous function of its context and arguments. It has no access to the client or to Raft, and
 //!   gets the time and random numbers only from the context. The same handler runs whether the command comes from a
 //!   Raft log entry, a transaction or an application that embeds the server.
+//! - A logged command sees only state that is the same on every replica (`context/dataset.rs`).
 //! - A handler whose spec lacks the `WRITE` flag changes nothing.
 //! - Only the runner (`runner.rs`) calls a handler.
 //! - Command ids are written to the Raft log, so an id is never changed or reused.
@@ -88,14 +89,15 @@ pub mod wait_parts;
 pub use access::Access;
 pub use blocking::BlockingSpec;
 pub use confinement::{ConfinementCache, ScriptIdentity};
-pub use context::{Context, Rng, ScriptMode};
+pub use context::{Context, Dataset, Rng, ScriptMode, Visibility};
 pub use eval::{declares_no_writes, has_uncached_script, skip_scripts_in_entry};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
 pub use expiry::parse_timeout_ms;
 pub use families::diagnostics::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID};
 pub use families::hll::decode_registers as hll_registers;
 pub use families::keys::{
-    EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_at, position_of_cursor, shard_for_cursor,
+    EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_at, merge_scan_parts, position_of_cursor,
+    shard_for_cursor, spec_at_version,
 };
 pub use families::pubsub::{Fanout, PUBLISH_ID, SPUBLISH_ID};
 pub use families::script::scripts::Sha;
@@ -118,7 +120,9 @@ pub use permission::{DenialReason, PermissionDenial, check_permission};
 pub use placement::{
     is_keyspace_wide, placement, placement_error, placement_in_scope, placement_in_transaction,
 };
-pub use rename::{rename, renames};
+#[cfg(test)]
+pub(crate) use rename::encode_renames;
+pub use rename::{Renames, may_run_scripts, rename, renames};
 pub use replicaof::{
     READ_ONLY, SOURCE_BATCH_ID, STALE_BATCH_CODE, encode_dropped_writes,
     is_rejected_while_replicating, is_replicaof_command, may_write_while_replicating,

@@ -147,7 +147,7 @@ fn apply_step(context: &mut Context<'_>, change: Option<CatalogChange>) -> Outco
     let attempt = outgoing
         .filter(|one| one.phase.is_undecided())
         .map(|one| one.attempt);
-    context.keyspace.stop_export_unless(attempt);
+    context.dataset.stop_export_unless(attempt);
     Ok(state_reply(context.latest_catalog()))
 }
 
@@ -166,14 +166,15 @@ fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let outgoing = outgoing
         .filter(|one| one.attempt == attempt && one.phase.is_undecided())
         .ok_or(ATTEMPT_ENDED)?;
+    let local = context.require_local_shard()?;
+    let (shard, shard_count) = (local.index, local.shard_count);
+    let keyspace = context.require_local_keyspace()?;
     let step = match args.get(2) {
         b"start" => {
             // A key that this shard borrows and returns must not be exported as removed.
-            let own = slots_of(context.shard, context.shard_count)
-                .map(|Range { start, end }| SlotRange { start, end });
-            context
-                .keyspace
-                .start_export(attempt, &outgoing.slots.intersection(&own.collect()));
+            let own =
+                slots_of(shard, shard_count).map(|Range { start, end }| SlotRange { start, end });
+            keyspace.start_export(attempt, &outgoing.slots.intersection(&own.collect()));
             (ExportStep::Scan, MOVE_STEP_KEYS)
         }
         b"scan" => (ExportStep::Scan, MOVE_STEP_KEYS),
@@ -187,12 +188,11 @@ fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let interrupted = Error::from_static(
         "ERR the source was flushed, or too many keys changed while the target lagged",
     );
-    let progress = context
-        .keyspace
+    let progress = keyspace
         .export_step(attempt, step, &mut out)
         .ok_or(interrupted)?;
     if outgoing.phase == MovePhase::Paused && progress.pass_keys == 0 {
-        let pops = &context.keyspace.unconfirmed_pops;
+        let pops = &keyspace.unconfirmed_pops;
         for pop in pops
             .iter()
             .filter(|pop| outgoing.slots.contains(slot_of(pop.key)))
@@ -223,7 +223,7 @@ fn take<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         .ok_or(ATTEMPT_ENDED)?
         .clone();
     if parse::<u64>(args, 2)? == import.piece_count + 1 {
-        if context.keyspace.last_flush_version() > import.started_version {
+        if context.dataset.last_flush_version() > import.started_version {
             return Err(Error::from_static("ERR the target was flushed"));
         }
         (import.piece_count, import.is_ready) = (import.piece_count + 1, parse(args, 3)?);
@@ -247,11 +247,10 @@ fn store_piece(
         while let Some((record, _)) = reader.next_record()? {
             let change = match record {
                 Record::Entry(entry) => context.on_shard_of(entry.key, |one| {
-                    one.keyspace.import_entry(&entry, at, &mut scratch)
+                    one.dataset.import_entry(&entry, at, &mut scratch)
                 })?,
-                Record::RemovedKey { db, key } => context.on_shard_of(key, |one| {
-                    one.keyspace.import_removal(db, key, &mut scratch)
-                })?,
+                Record::RemovedKey { db, key } => context
+                    .on_shard_of(key, |one| one.dataset.import_removal(db, key, &mut scratch))?,
                 _ => {
                     pops.push(record);
                     0
@@ -268,17 +267,15 @@ fn store_piece(
 
 /// Replaces the unconfirmed pops of `slots`, and adds the source's cancellations.
 fn replace_pops(context: &mut Context<'_>, slots: &SlotSet, mut records: Vec<Record<'_>>) {
-    for shard in 0..context.shard_count {
-        context.on_shard(shard, |one| {
-            let pops = &mut one.keyspace.unconfirmed_pops;
-            pops.remove(|pop| slots.contains(slot_of(pop.key)));
-            for record in &records {
-                if let Record::CancelledPop(pop) = record {
-                    pops.cancel(*pop);
-                }
+    context.for_each_shard(|one| {
+        let pops = one.dataset.unconfirmed_pops();
+        pops.remove(|pop| slots.contains(slot_of(pop.key)));
+        for record in &records {
+            if let Record::CancelledPop(pop) = record {
+                pops.cancel(*pop);
             }
-        });
-    }
+        }
+    });
     records.sort_by_key(|record| match record {
         Record::UnconfirmedPop(pop) => (pop.info.version, pop.info.id),
         _ => (u64::MAX, 0),
@@ -291,8 +288,8 @@ fn replace_pops(context: &mut Context<'_>, slots: &SlotSet, mut records: Vec<Rec
                 ..pop.info
             };
             context.on_shard_of(pop.key, |one| {
-                one.keyspace
-                    .unconfirmed_pops
+                one.dataset
+                    .unconfirmed_pops()
                     .push(info, pop.key, |out| out.extend_from_slice(pop.elements));
             });
         }
@@ -307,9 +304,9 @@ fn digest<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         .filter(|one| one.attempt == attempt)
         .ok_or(ATTEMPT_ENDED)?;
     let (sum, visited) = context
-        .keyspace
+        .require_local_keyspace()?
         .move_digest(parse_scan_range(args)?, &outgoing.slots);
-    let is_flushed = context.keyspace.last_flush_version() > outgoing.paused_version;
+    let is_flushed = context.dataset.last_flush_version() > outgoing.paused_version;
     let visited = if is_flushed { -1 } else { visited as i64 };
     Ok(Reply::Array(vec![
         Reply::Int(sum as i64),

@@ -5,15 +5,15 @@
 //! | 4 | total length in bytes, including this field |
 //! | 2 | the command's id in the command table |
 //! | 2 | hash slot of the command's keys, [`NO_SINGLE_SLOT`] or [`LOCAL_GROUP_SLOTS`] |
-//! | 1 | database number |
+//! | 1 | database number; the top bit is flag 256 |
 //! | 1 | flags, see below |
 //! | 4 | number of arguments, excluding the command name |
 //! | .. | each argument: a 4-byte length, then its bytes |
-//! | .. | each trailer that is present, in the order of the flag bits: its bytes, then a 4-byte length |
+//! | .. | each trailer that is present, in the order of [`Trailer`]: its bytes, then a 4-byte length |
 //!
 //! Flag bits:
 //! - 1: the memory limit was exceeded when the command was accepted from the client.
-//! - 2, 4, 8, 32: the [`Trailer`] with that discriminant is present.
+//! - 2, 4, 8, 32, 256: the [`Trailer`] with that discriminant is present.
 //! - 16: the client sent the command name in upper case.
 //! - 64: the client has set `CLIENT NO-TOUCH`. Written only from cluster version 3 on.
 //! - 128: the command is a provisional script; see `script_stop.rs`. Written only from cluster version 3 on.
@@ -32,19 +32,23 @@ pub const NO_SINGLE_SLOT: u16 = u16::MAX;
 /// `keyspace-scope` says. Written only from cluster version 3 on.
 pub const LOCAL_GROUP_SLOTS: u16 = u16::MAX - 1;
 
-/// The bits of the header's flags byte.
-const MEMORY_FULL_FLAG: u8 = 1;
-const TRAILER_FLAGS: u8 = Trailer::User as u8
-    | Trailer::Name as u8
-    | Trailer::SubscriberCounts as u8
-    | Trailer::PopId as u8;
-const UPPER_CASE_NAME_FLAG: u8 = 16;
-const NO_TOUCH_FLAG: u8 = 64;
-const PROVISIONAL_FLAG: u8 = 128;
+/// The header's flags.
+const MEMORY_FULL_FLAG: u16 = 1;
+const TRAILER_FLAGS: u16 = Trailer::User as u16
+    | Trailer::Name as u16
+    | Trailer::SubscriberCounts as u16
+    | Trailer::Renames as u16
+    | Trailer::PopId as u16;
+const UPPER_CASE_NAME_FLAG: u16 = 16;
+const NO_TOUCH_FLAG: u16 = 64;
+const PROVISIONAL_FLAG: u16 = 128;
+
+/// The bit of the database byte that holds flag 256.
+const HIGH_FLAG_BIT: u8 = 0x80;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
+#[repr(u16)]
 pub enum Trailer {
     /// The user whose ACL applies to the commands that a script calls. Omitted for an unrestricted user.
     User = 2,
@@ -53,9 +57,20 @@ pub enum Trailer {
     /// The Pub/Sub subscriber counts that `PUBLISH` returns inside a script; see `subscriber_counts.rs`. Written only
     /// from cluster version 2 on.
     SubscriberCounts = 8,
+    /// The [`Renames`](super::Renames) for the scripts in the command. Written only from cluster version 4 on.
+    Renames = 256,
     /// The 8-byte id under which a pop awaits confirmation; see `pops.rs`. Written only from cluster version 3 on.
     PopId = 32,
 }
+
+/// The trailers from the end of a command backwards.
+const TRAILERS_LAST_FIRST: [Trailer; 5] = [
+    Trailer::PopId,
+    Trailer::Renames,
+    Trailer::SubscriberCounts,
+    Trailer::Name,
+    Trailer::User,
+];
 
 pub const HEADER_BYTES: usize = 14;
 
@@ -70,7 +85,7 @@ pub struct MutationHeader {
     /// The memory limit was exceeded when the command was accepted from the client, so the commands that it calls must
     /// not add data.
     pub is_memory_full: bool,
-    flags: u8,
+    flags: u16,
     /// Number of arguments, excluding the name.
     pub argument_count: u32,
 }
@@ -122,9 +137,12 @@ pub fn set_provisional(bytes: &mut [u8]) {
     set_flag(bytes, PROVISIONAL_FLAG);
 }
 
-fn set_flag(bytes: &mut [u8], flag: u8) {
-    if let Some(flags) = bytes.get_mut(9) {
-        *flags |= flag;
+#[inline]
+fn set_flag(bytes: &mut [u8], flag: u16) {
+    if let Some([db, flags]) = bytes.get_mut(8..10) {
+        let [low, high] = flag.to_le_bytes();
+        *flags |= low;
+        *db |= high * HIGH_FLAG_BIT;
     }
 }
 
@@ -152,29 +170,35 @@ pub fn parse_header(bytes: &[u8]) -> Option<MutationHeader> {
         ])
     };
     let length = number(0) as usize;
+    let flags = u16::from_le_bytes([header[9], header[8] / HIGH_FLAG_BIT]);
     (HEADER_BYTES..=bytes.len())
         .contains(&length)
         .then(|| MutationHeader {
             length,
             id: u16::from_le_bytes([header[4], header[5]]),
             slot: u16::from_le_bytes([header[6], header[7]]),
-            db: header[8],
-            is_memory_full: header[9] & MEMORY_FULL_FLAG != 0,
-            flags: header[9],
+            db: header[8] & !HIGH_FLAG_BIT,
+            is_memory_full: flags & MEMORY_FULL_FLAG != 0,
+            flags,
             argument_count: number(10),
         })
 }
 
 /// Adds a trailer to the last command in `out`, which is at offset `start`. Trailers must be added in the order of
-/// their flag bits.
+/// their declaration.
 #[inline]
 pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u8]) {
-    debug_assert!(out[start + 9] & TRAILER_FLAGS < trailer as u8);
+    debug_assert!(parse_header(&out[start..]).is_some_and(|header| {
+        let mut later = TRAILERS_LAST_FIRST
+            .iter()
+            .take_while(|one| **one != trailer);
+        header.flags & trailer as u16 == 0 && later.all(|one| header.flags & *one as u16 == 0)
+    }));
     out.extend_from_slice(bytes);
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     let length = (out.len() - start) as u32;
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
-    out[start + 9] |= trailer as u8;
+    set_flag(&mut out[start..], trailer as u16);
 }
 
 /// Splits a command into the bytes before the trailer `wanted`, and that trailer. The second slice is meaningful only
@@ -182,18 +206,16 @@ pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u
 #[inline(never)]
 fn split_trailer(bytes: &[u8], header: MutationHeader, wanted: Trailer) -> Option<(&[u8], &[u8])> {
     let (mut rest, mut last) = (bytes.get(..header.length)?, &[][..]);
-    for trailer in [
-        Trailer::PopId,
-        Trailer::SubscriberCounts,
-        Trailer::Name,
-        Trailer::User,
-    ] {
-        if header.flags & trailer as u8 != 0 && trailer as u8 >= wanted as u8 {
+    for trailer in TRAILERS_LAST_FIRST {
+        if header.flags & trailer as u16 != 0 {
             let (before, length) = rest.split_last_chunk::<4>()?;
             let start = before
                 .len()
                 .checked_sub(u32::from_le_bytes(*length) as usize)?;
             (rest, last) = before.split_at(start);
+        }
+        if trailer == wanted {
+            break;
         }
     }
     Some((rest, last))
@@ -202,7 +224,7 @@ fn split_trailer(bytes: &[u8], header: MutationHeader, wanted: Trailer) -> Optio
 /// A trailer of the command at the start of `bytes`.
 #[inline]
 pub fn trailer(bytes: &[u8], header: MutationHeader, trailer: Trailer) -> Option<&[u8]> {
-    match header.flags & trailer as u8 {
+    match header.flags & trailer as u16 {
         0 => None,
         _ => Some(split_trailer(bytes, header, trailer)?.1),
     }
@@ -220,7 +242,7 @@ pub fn user(bytes: &[u8], header: MutationHeader) -> Option<&[u8]> {
 #[inline]
 pub fn record_name_case(out: &mut Vec<u8>, start: usize, name: &[u8], cluster_version: u16) {
     if !name.iter().any(u8::is_ascii_lowercase) {
-        out[start + 9] |= UPPER_CASE_NAME_FLAG;
+        set_flag(&mut out[start..], UPPER_CASE_NAME_FLAG);
     } else if name.iter().any(u8::is_ascii_uppercase) && cluster_version >= version::SECOND {
         add_trailer(out, start, Trailer::Name, name);
     }
@@ -317,7 +339,7 @@ mod tests {
     fn every_combination_of_trailers_round_trips() {
         for (user, name, has_counts) in (0..12).map(|n| (n & 1 == 1, n / 4, n & 2 == 2)) {
             let (name, mut bytes) = ([&b"set"[..], b"SET", b"sEt"][name], Vec::new());
-            write_slices(&mut bytes, 2, 0, 0, &[b"key", b"value"]);
+            write_slices(&mut bytes, 2, 0, 15, &[b"key", b"value"]);
             if user {
                 add_trailer(&mut bytes, 0, Trailer::User, b"alice");
             }
@@ -325,7 +347,15 @@ mod tests {
             if has_counts {
                 add_trailer(&mut bytes, 0, Trailer::SubscriberCounts, b"");
             }
+            add_trailer(&mut bytes, 0, Trailer::Renames, b"names");
+            add_trailer(&mut bytes, 0, Trailer::PopId, b"id");
             let (found, mut spans) = (parse_header(&bytes).unwrap(), Vec::new());
+            assert_eq!(found.db, 15);
+            assert_eq!(
+                trailer(&bytes, found, Trailer::Renames),
+                Some(&b"names"[..])
+            );
+            assert_eq!(trailer(&bytes, found, Trailer::PopId), Some(&b"id"[..]));
             let read = parse_args(&bytes, found, &mut spans).unwrap();
             assert_eq!((read.len(), read.get(2)), (3, &b"value"[..]));
             assert_eq!(typed_name("set", read), name);

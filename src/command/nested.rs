@@ -1,20 +1,19 @@
 //! Runs a nested command: one queued in a transaction or called by a script. Its keys may be on any shard (the
 //! partition of a node's keys that one core owns).
 //!
-//! If the outer command has borrowed every shard's keyspace ([`Context::other_keyspaces`]), the nested command's keys
+//! If the outer command has borrowed every shard's keyspace, the nested command's keys
 //! are moved into one keyspace while it runs, and moved back afterwards. A command whose keys are known only at run
 //! time accesses the other shards itself ([`Context::entry_on_any_shard`], [`Context::on_shard_of`]).
 
 use std::collections::BTreeMap;
 
-use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::version;
 use crate::data::keyspace::LoanKey;
 use crate::data::value::{DIGEST_BYTES, Digest};
-use crate::net::resp::{Args, Reply, parse_int};
+use crate::net::resp::{Args, Reply};
 
 use super::context::{Context, Rng};
-use super::families::keys::shard_for_cursor;
+use super::families::keys::{combine_scan_parts, shard_for_cursor, spec_at_version};
 use super::families::pubsub::Fanout;
 use super::runner::{Listener, run_with_owned_reply};
 use super::spec::{Combine, KeyScope, Route, Spec};
@@ -42,40 +41,51 @@ pub fn run_nested(
         }
         return Reply::Int(0);
     }
+    let spec = spec_at_version(spec, context.catalog.version());
     // Consume one random number per command, however many shards it runs on.
     let seed = context.rng.next_u64();
-    let mut run = |context: &mut Context<'_>| {
-        let mut inner = Context {
-            keyspace: context.keyspace,
-            other_keyspaces: context.other_keyspaces,
-            changed_catalog: context.changed_catalog,
-            user: context.user.clone(),
-            sink: context.sink,
-            db: db as usize,
-            rng: &mut Rng::new(seed),
-            ..*context
-        };
-        run_with_owned_reply(spec, &mut inner, args, listener)
-    };
-    if context.other_keyspaces.is_empty() {
-        return run(context);
+    if !context.dataset.has_other_shards() {
+        return context.nested(spec, (db, seed), |inner| {
+            run_with_owned_reply(spec, inner, args, listener)
+        });
     }
-    let shards = context.shard_count;
-    match spec.route {
-        Route::WriteAll(Combine::Catalog) => run(context),
-        Route::ReadAll(Combine::ShardInCursor) => {
-            let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
-            context.on_shard(shard_for_cursor(cursor as u64, shards), &mut run)
+    context.nested(spec, (db, seed), |inner| {
+        run_across_shards(inner, spec, args, seed, listener)
+    })
+}
+
+/// Runs a nested command on the shards that have its keys; `context` is its own, and holds all keyspaces.
+fn run_across_shards(
+    context: &mut Context<'_>,
+    spec: &'static Spec,
+    args: Args<'_>,
+    seed: u64,
+    listener: &mut impl Listener,
+) -> Reply<'static> {
+    let mut run = |context: &mut Context<'_>| run_with_owned_reply(spec, context, args, listener);
+    match (spec.route, context.local_shard()) {
+        (Route::WriteAll(Combine::Catalog), _) => run(context),
+        // The logical forms of these commands read all shards at once.
+        (Route::ReadAll(Combine::Concat | Combine::RandomPick | Combine::ScanPage), None) => {
+            run(context)
         }
-        Route::ReadAll(combine) | Route::WriteAll(combine) => {
-            let replies = (0..shards).map(|shard| context.on_shard(shard, &mut run));
-            combine_replies(combine, replies.collect(), &mut Rng::new(seed))
+        (Route::ReadAll(Combine::ShardInCursor), Some(local)) => {
+            let shard = shard_for_cursor(args, local.shard_count);
+            context.on_shard(shard, run)
+        }
+        (Route::ReadAll(combine) | Route::WriteAll(combine), _) => {
+            let mut replies = Vec::new();
+            context.for_each_shard(|one| {
+                *one.rng = Rng::new(seed);
+                replies.push(run(one));
+            });
+            combine_replies(combine, replies, &mut Rng::new(seed))
         }
         _ => {
             let (mut first, mut remote_keys) = (None, BTreeMap::<_, Vec<_>>::new());
-            let catalog = context.latest_catalog();
+            let (catalog, db) = (context.latest_catalog(), context.db as u8);
             let scope = for_each_db_key(catalog, spec, db, args, &mut |db, key| {
-                let shard = shard_of(slot_of(key), shards);
+                let shard = context.dataset.shard_of(key);
                 if shard != *first.get_or_insert(shard) {
                     remote_keys
                         .entry(shard)
@@ -83,40 +93,12 @@ pub fn run_nested(
                         .push(LoanKey::new(db, key));
                 }
             });
-            context.on_shard(first.unwrap_or(context.shard), |context| match scope {
-                KeyScope::Named => with_borrowed_keys(context, remote_keys, run),
+            context.on_shard(first, |context| match scope {
+                KeyScope::Named => context.with_borrowed_keys(remote_keys, run),
                 KeyScope::Slot | KeyScope::All => run(context),
             })
         }
     }
-}
-
-/// Runs `action` with these keys of other shards in the context's keyspace, and without access to other keyspaces.
-fn with_borrowed_keys<R>(
-    context: &mut Context<'_>,
-    keys_by_shard: BTreeMap<usize, Vec<LoanKey>>,
-    action: impl FnOnce(&mut Context<'_>) -> R,
-) -> R {
-    let mut loans = Vec::with_capacity(keys_by_shard.len());
-    for (shard, keys) in keys_by_shard {
-        let loan = context.other_keyspaces[shard].lend(keys, context.shard);
-        loans.push((shard, context.keyspace.attach_loan(loan)));
-    }
-    let result = action(&mut Context {
-        keyspace: context.keyspace,
-        other_keyspaces: &mut [],
-        changed_catalog: context.changed_catalog,
-        user: context.user.clone(),
-        sink: context.sink,
-        rng: context.rng,
-        ..*context
-    });
-    for (shard, loan) in loans {
-        context
-            .keyspace
-            .return_loan_to(&mut context.other_keyspaces[shard], loan);
-    }
-    result
 }
 
 /// Merges the shards' replies into one. If any shard failed, returns its error.
@@ -167,6 +149,7 @@ pub fn combine_replies(
             }
             Reply::Raw(format!("+{sum}\r\n").into_bytes().into())
         }
+        Combine::ScanPage => combine_scan_parts(&replies),
         Combine::RandomPick => pick_weighted_by_key_count(replies, rng),
     }
 }

@@ -204,7 +204,7 @@ pub fn puts_elements_back(spec: &Spec) -> bool {
 
 fn confirm<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let ranges = decode_ranges(args.get(2));
-    context.keyspace.unconfirmed_pops.confirm(&ranges);
+    context.dataset.unconfirmed_pops().confirm(&ranges);
     check_slots(context, args.get(1))
 }
 
@@ -286,9 +286,7 @@ fn put_back(
 }
 
 fn for_each_shard(context: &mut Context<'_>, mut visit: impl FnMut(&mut UnconfirmedPops)) {
-    for shard in 0..context.shard_count {
-        context.on_shard(shard, |one| visit(&mut one.keyspace.unconfirmed_pops));
-    }
+    context.for_each_shard(|one| visit(one.dataset.unconfirmed_pops()));
 }
 
 /// The command that undoes a pop. A member that was added again meanwhile keeps its new score.

@@ -316,8 +316,8 @@ fn is_propagating_shard(spec: &Spec, context: &Context<'_>) -> bool {
     // Inside a transaction or script, a command that changes the catalog (replicated state other than keys, such as
     // functions) runs only once, and not necessarily on shard 0.
     let runs_once =
-        spec.route == Route::WriteAll(Combine::Catalog) && !context.other_keyspaces.is_empty();
-    context.shard == 0 || runs_once
+        spec.route == Route::WriteAll(Combine::Catalog) && context.dataset.has_other_shards();
+    context.dataset.is_first_shard() || runs_once
 }
 
 /// Whether `key` holds a sorted set whose members do not all have the same score. O(log n).

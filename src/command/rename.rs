@@ -2,17 +2,22 @@
 //! built, so they add no cost to lookups.
 //!
 //! As in Redis, only the name that clients send changes: `COMMAND` and errors keep the original name, subcommands move
-//! with their container, and a disabled command appears not to exist. The Raft log stores command ids, so it is
-//! unaffected.
+//! with their container, and a disabled command appears not to exist. The Raft log stores command ids, but a script
+//! calls commands by name. So from cluster version 4 on, a script is logged with the [`Renames`] of the node that
+//! accepted it, and every replica uses those.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, MutexGuard};
 
 use crate::base::sync::Mutex;
+use crate::data::value::ByteReader;
 
 use super::missing::unsupported_error_suffix;
+use super::mutation::{self, MutationHeader, Trailer};
+use super::once::ONCE_ID;
 use super::spec::Spec;
-use super::table::CLIENT_COMMANDS;
+use super::table::{CLIENT_COMMANDS, SCRIPT_CALL_IDS, by_id, by_original_name};
+use super::transaction::EXEC_ID;
 
 /// Commands by the lower-case name that clients send.
 pub(super) type CommandNames = HashMap<String, &'static Spec>;
@@ -23,7 +28,7 @@ static CURRENT_NAMES: LazyLock<Mutex<CommandNames>> =
 static RENAMES: Mutex<Vec<(String, String)>> = Mutex::new(Vec::new());
 
 /// Every command that a client can send, by its original name.
-fn original_names() -> CommandNames {
+pub(super) fn original_names() -> CommandNames {
     CLIENT_COMMANDS
         .iter()
         .map(|&spec| (spec.name.to_string(), spec))
@@ -47,7 +52,7 @@ pub fn rename(old: &str, new: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The arguments of each [`rename`] so far. Scripts call commands by name, so a replay of the log needs the same.
+/// The arguments of each [`rename`] so far. A replay of scripts from before cluster version 4 needs the same.
 pub fn renames() -> Vec<(String, String)> {
     RENAMES.lock().clone()
 }
@@ -73,9 +78,121 @@ fn rename_in(names: &mut CommandNames, old: &str, new: &str) -> Result<(), Strin
     Ok(())
 }
 
+/// Whether the command with this id is a script, or a transaction that may have one.
+#[inline]
+pub fn may_run_scripts(id: u16) -> bool {
+    matches!(id, EXEC_ID | ONCE_ID) || SCRIPT_CALL_IDS.contains(&id)
+}
+
+/// The commands that one node has renamed or disabled. Each is its id (2 bytes), the length of its name (4 bytes) and
+/// that name in lower case, which is empty if the command is disabled. Numbers are little-endian.
+#[derive(Debug, Clone, Copy)]
+pub struct Renames<'a>(&'a [u8]);
+
+impl<'a> Renames<'a> {
+    pub const NONE: Renames<'static> = Renames(&[]);
+
+    /// Those of this process.
+    #[inline]
+    pub fn local() -> Renames<'static> {
+        static LOCAL: LazyLock<Vec<u8>> = LazyLock::new(|| encode(&lock_command_names()));
+        Renames(&LOCAL)
+    }
+
+    /// Those that apply to the scripts of the command at the start of `bytes`: the logged ones, else the local ones.
+    #[inline]
+    pub fn of_command(bytes: &'a [u8], header: MutationHeader) -> Renames<'a> {
+        mutation::trailer(bytes, header, Trailer::Renames).map_or_else(|| Renames::local(), Renames)
+    }
+
+    pub fn as_bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    fn iter(self) -> impl Iterator<Item = (u16, &'a [u8])> {
+        let mut reader = ByteReader::new(self.0);
+        std::iter::from_fn(move || {
+            let id = [reader.byte().ok()?, reader.byte().ok()?];
+            Some((u16::from_le_bytes(id), reader.field().ok()?))
+        })
+    }
+
+    /// Looks up a command by name, ignoring case. O(renames).
+    #[inline]
+    pub(super) fn find(self, name: &[u8]) -> Option<&'static Spec> {
+        let mut original = by_original_name(name);
+        for (id, new_name) in self.iter() {
+            if !name.is_empty() && new_name.eq_ignore_ascii_case(name) {
+                return by_id(id);
+            }
+            original = original.filter(|spec| spec.id != id);
+        }
+        original
+    }
+
+    /// The commands that are not disabled, in the order of the families.
+    pub(super) fn commands(self) -> impl Iterator<Item = &'static Spec> {
+        let all = CLIENT_COMMANDS.iter().copied();
+        all.filter(move |spec| {
+            !self
+                .iter()
+                .any(|(id, name)| id == spec.id && name.is_empty())
+        })
+    }
+
+    /// Whether a command has taken the original name of another.
+    #[inline]
+    pub fn reuse_a_name(self) -> bool {
+        self.iter()
+            .any(|(_, name)| by_original_name(name).is_some())
+    }
+}
+
+fn encode(names: &CommandNames) -> Vec<u8> {
+    let names_by_id: HashMap<u16, &str> =
+        HashMap::from_iter(names.iter().map(|(name, spec)| (spec.id, &name[..])));
+    let mut bytes = Vec::new();
+    for spec in CLIENT_COMMANDS.iter() {
+        let name = names_by_id.get(&spec.id).copied().unwrap_or_default();
+        if name != spec.name {
+            bytes.extend(spec.id.to_le_bytes());
+            bytes.extend((name.len() as u32).to_le_bytes());
+            bytes.extend(name.as_bytes());
+        }
+    }
+    bytes
+}
+
+/// Encodes the [`Renames`] of a node with these `rename-command` lines.
+#[cfg(test)]
+pub fn encode_renames(lines: &[(&str, &str)]) -> Vec<u8> {
+    let mut names = original_names();
+    for (old, new) in lines {
+        rename_in(&mut names, old, new).unwrap();
+    }
+    encode(&names)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn encoded_renames_resolve_names_as_their_node_does() {
+        assert!(encode_renames(&[("get", "x"), ("x", "get")]).is_empty());
+        let bytes = encode_renames(&[("keys", ""), ("config", "Secret")]);
+        let renames = Renames(&bytes);
+        let find = |renames: Renames<'_>, name: &str| Some(renames.find(name.as_bytes())?.name);
+        assert_eq!(
+            ["KEYS", "", "config", "SECRET", "Get", "__exec"].map(|name| find(renames, name)),
+            [None, None, None, Some("config"), Some("get"), None]
+        );
+        assert_eq!(renames.commands().count(), CLIENT_COMMANDS.len() - 1);
+        assert!(!renames.reuse_a_name());
+        let bytes = encode_renames(&[("get", ""), ("keys", "get")]);
+        assert_eq!(find(Renames(&bytes), "get"), Some("keys"));
+        assert!(Renames(&bytes).reuse_a_name());
+    }
 
     #[test]
     fn each_rename_sees_the_names_left_by_earlier_renames() {

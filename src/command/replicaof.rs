@@ -16,8 +16,8 @@
 //! Keys do not expire in this cluster while it replicates: the source sends the deletions, and may just have extended a
 //! TTL.
 
+use crate::base::limits::DATABASES;
 use crate::catalog::{CatalogChange, DroppedWrites, SourcePhase, SourcePosition, version};
-use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
@@ -25,6 +25,7 @@ use super::eventual::is_db_independent;
 use super::families::connection::{HELP_FLAGS, session_command_spec};
 use super::mutation;
 use super::once::ONCE_ID;
+use super::rename::Renames;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
 use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued_command};
 
@@ -199,9 +200,7 @@ fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> 
     {
         return Ok(Reply::Simple("OK Already connected to specified master"));
     }
-    let keyspaces = std::iter::once(&*context.keyspace).chain(&*context.other_keyspaces);
-    let databases = keyspaces.flat_map(Keyspace::databases);
-    let keys: usize = databases.map(|database| database.len()).sum();
+    let keys: usize = (0..DATABASES).map(|db| context.dataset.key_count(db)).sum();
     let is_confirmed = context
         .latest_catalog()
         .unconfirmed_source()
@@ -260,6 +259,10 @@ fn apply_batch(
     let (mut failed, mut first_error, mut spans) = (0, None, Vec::new());
     let now_ms = context.now_ms;
     context.expiry_cutoff_ms = 0;
+    if context.version_at_least(version::FOURTH) {
+        // No node has accepted the source's scripts, so no node's names apply.
+        context.renames = Renames::NONE;
+    }
     for command in args.iter_from(4) {
         let Some((spec, db, args)) = decode_queued_command(command, &mut spans) else {
             return Err(Error::from_static("ERR malformed command from the source"));

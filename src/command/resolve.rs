@@ -3,6 +3,7 @@
 use crate::net::resp::{Args, Error};
 
 use super::missing::unsupported_error_suffix;
+use super::rename::Renames;
 use super::secret;
 use super::spec::Spec;
 use super::table::{by_name, table};
@@ -17,8 +18,17 @@ const QUOTED_BYTES_MAX: usize = 128;
 /// own message.
 #[inline]
 pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
+    resolve_with(args, by_name)
+}
+
+/// Like [`resolve`], with another lookup of names.
+#[inline]
+pub(super) fn resolve_with(
+    args: Args<'_>,
+    find: impl Fn(&[u8]) -> Option<&'static Spec>,
+) -> Result<&'static Spec, Error> {
     let spec =
-        by_name(args.try_get(0).unwrap_or_default()).ok_or_else(|| unknown_command_error(args))?;
+        find(args.try_get(0).unwrap_or_default()).ok_or_else(|| unknown_command_error(args))?;
     let spec = if spec.subcommands.is_empty() {
         spec
     } else {
@@ -58,9 +68,13 @@ fn find_subcommand(container: &'static Spec, word: &[u8]) -> Option<&'static Spe
 
 /// Looks up a command by the name that `COMMAND INFO` shows, such as `get` or `config|get`, ignoring case.
 pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
+    by_full_name_under(name, Renames::local())
+}
+
+pub(super) fn by_full_name_under(name: &[u8], renames: Renames<'_>) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
-        None => by_name(name),
-        Some(bar) => find_subcommand(by_name(&name[..bar])?, &name[bar + 1..]),
+        None => renames.find(name),
+        Some(bar) => find_subcommand(renames.find(&name[..bar])?, &name[bar + 1..]),
     }
 }
 

@@ -165,7 +165,7 @@ fn call_handler<'k, L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) -> Outcome<'k> {
-    if context.database().tracks_accesses() {
+    if context.tracks_accesses() {
         record_reads(spec, context, args);
     }
     match spec.handler {
@@ -183,9 +183,8 @@ fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     if !spec.flags.has(Flags::READONLY) || is_exempt {
         return;
     }
-    let (now_ms, db) = (context.now_ms, context.db);
-    let database = context.keyspace.db_mut(db);
-    spec.for_each_key(args, |at| database.touch(args.get(at), now_ms));
+    let db = context.db;
+    spec.for_each_key(args, |at| context.touch(args.get(at)));
     if context.sink.read_sample.is_enabled {
         let reads = &mut context.sink.read_sample;
         spec.for_each_key(args, |at| reads.record(db as u8, args.get(at)));
@@ -216,7 +215,7 @@ fn report_changes<L: Listener>(
     listener: &mut L,
 ) {
     if !context.sink.is_empty() {
-        let origin = (context.version, context.shard);
+        let origin = context.change_origin();
         listener.on_changes(origin, spec, args, context.sink.take());
     }
 }

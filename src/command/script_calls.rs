@@ -15,19 +15,19 @@ use super::access::takes_value_for_get_option;
 use super::context::Context;
 use super::eventual::eventual_db_error;
 use super::families::pubsub::{Fanout, SPUBLISH_ID};
-use super::introspect::command_at_version;
+use super::introspect::command_under;
+use super::levels::parse_with_prefix_under;
 use super::once::node_dependent_reply_error;
 use super::permission::{PermissionDenial, check_permission};
 use super::placement::placement;
 use super::replicaof::READ_ONLY;
-use super::resolve::resolve;
+use super::resolve::resolve_with;
 use super::runner::Listener;
 use super::script_cost::ValueSizes;
 use super::script_data::DataGrowth;
 use super::script_stop::StopControl;
 use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
 use super::subscriber_counts::{SubscriberCountKind, SubscriberCounts};
-use super::table::by_name;
 use super::transaction::for_each_db_key;
 
 /// The interface through which a script runs nested commands. Implemented in `runner.rs`.
@@ -76,7 +76,7 @@ impl<'a> AllowedKeys<'a> {
         keys: &'a [&'a [u8]],
     ) -> AllowedKeys<'a> {
         // A script that was proven to stay in one slot runs without the other shards' keyspaces.
-        let is_confined = context.other_keyspaces.is_empty() && context.shard_count > 1;
+        let is_confined = !context.dataset.is_complete();
         if catalog.is_eventually_consistent(context.db) {
             return AllowedKeys::Named(context.db as u8, keys);
         }
@@ -113,6 +113,9 @@ pub(super) struct ScriptCallHandler<'s, 'c> {
     runner: &'s mut dyn RunNested,
     allowed_keys: AllowedKeys<'s>,
     is_read_only: bool,
+    /// Whether the script has read an access clock. Replicas may take different paths from there, so it must have no
+    /// further effect.
+    has_read_access_clock: bool,
     /// Whether the script may call `DENYOOM` commands: memory is not full, or the script is exempt or has already
     /// written.
     allows_denyoom: bool,
@@ -150,6 +153,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             runner,
             allowed_keys,
             is_read_only,
+            has_read_access_clock: false,
             last_call_work: 0,
             data_growth: DataGrowth::new(None),
             args,
@@ -197,6 +201,9 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     }
 
     fn before_effect(&mut self) -> Result<(), Error> {
+        if self.has_read_access_clock {
+            return Err(EFFECT_AFTER_ACCESS_CLOCK);
+        }
         self.stop_control
             .as_mut()
             .map_or(Ok(()), StopControl::before_effect)
@@ -267,10 +274,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             .data_growth
             .before_call(&ValueSizes { context, db }, spec, args)?;
         self.runner.listener().on_script_call(db, spec, args);
-        (self.context.in_script, self.context.sink.scanned_units) = (true, 0);
-        self.context.reply_bytes_max = self.data_growth.limit();
-        let reply = self.runner.run(self.context, spec, db, args);
-        (self.context.in_script, self.context.reply_bytes_max) = (false, None);
+        let reply = self.run_command(spec, args);
         let context = &*self.context;
         let sizes = ValueSizes { context, db };
         self.data_growth
@@ -279,6 +283,21 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             self.last_call_work += sizes.work_known_after_run(spec, args, &reply);
         }
         Ok(reply)
+    }
+
+    /// Runs a call that has passed all checks.
+    #[inline]
+    fn run_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Reply<'static> {
+        let context = &mut *self.context;
+        self.has_read_access_clock |= matches!(spec.name, "object|freq" | "object|idletime")
+            && context.local_shard().is_none();
+        context.may_caller_write = !self.is_read_only && !self.has_read_access_clock;
+        (context.in_script, context.sink.scanned_units) = (true, 0);
+        context.reply_bytes_max = self.data_growth.limit();
+        let reply = self.runner.run(context, spec, self.db, args);
+        (context.in_script, context.may_caller_write) = (false, false);
+        context.reply_bytes_max = None;
+        reply
     }
 
     fn check_permission(
@@ -300,11 +319,12 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     /// Resolves a script's command among those available at the current cluster version.
     fn resolve_command(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
         let is_known = |spec: &Spec| self.context.version_at_least(spec.version);
-        match resolve(args) {
+        let renames = self.context.renames;
+        match resolve_with(args, |name| renames.find(name)) {
             Ok(spec) if is_known(spec) => Ok(spec),
             Err(error)
                 if error.0.starts_with("ERR wrong number")
-                    && by_name(args.get(0)).is_some_and(is_known) =>
+                    && renames.find(args.get(0)).is_some_and(is_known) =>
             {
                 Err(WRONG_ARITY)
             }
@@ -374,6 +394,9 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     fn check_writable(&self) -> Result<(), Error> {
         if self.is_read_only {
             return Err(WRITE_IN_READ_ONLY_SCRIPT);
+        }
+        if self.has_read_access_clock {
+            return Err(EFFECT_AFTER_ACCESS_CLOCK);
         }
         match self.context.latest_catalog().has_active_source() {
             true => Err(READ_ONLY),
@@ -532,7 +555,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
             name if name == "command" || name.starts_with("command|") => {
-                command_at_version(args, self.context.catalog.version())?
+                command_under(args, self.context.catalog.version(), self.context.renames)?
             }
             _ if !self.context.version_at_least(version::SECOND) => {
                 return Err(NOT_ALLOWED_IN_SCRIPT);
@@ -561,6 +584,10 @@ fn validate_wait_args(args: Args<'_>) -> Result<(), Error> {
 
 const WRITE_IN_READ_ONLY_SCRIPT: Error =
     Error::from_static("ERR Write commands are not allowed from read-only scripts.");
+const EFFECT_AFTER_ACCESS_CLOCK: Error = Error::from_static(
+    "ERR a script cannot write or publish after OBJECT IDLETIME or OBJECT FREQ, whose replies differ between \
+     replicas. Read them with EVAL_RO, and write in another call",
+);
 const NOT_ALLOWED_IN_SCRIPT: Error =
     Error::from_static("ERR This Redis command is not allowed from script");
 const WRONG_ARITY: Error =
@@ -591,6 +618,11 @@ impl Server for ScriptCallHandler<'_, '_> {
 
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
         let spec = self.resolve_command(args)?;
+        // The keys of `WITH` depend on the names of this node, so check the command that it wraps.
+        if spec.name == "with" && self.context.version_at_least(version::FOURTH) {
+            let (_, inner) = parse_with_prefix_under(args, self.context.renames)?;
+            return self.may_call(args.skip(inner));
+        }
         let user = self.context.user.as_deref();
         Ok(user.is_none_or(|user| self.check_permission(user, spec, args).is_ok()))
     }

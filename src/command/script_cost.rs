@@ -4,7 +4,6 @@
 //! Only commands that can be slow yet have a small reply are charged. The estimates depend only on logical sizes, so
 //! they are equal on all replicas. Changing them needs a new version of the Lua engine: see `lua/version.rs`.
 
-use crate::data::keyspace::Database;
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Reply, parse_int};
 
@@ -24,20 +23,14 @@ pub(super) struct ValueSizes<'a, 'c> {
 }
 
 impl ValueSizes<'_, '_> {
-    fn databases(&self) -> impl Iterator<Item = &Database> {
-        let shards = std::iter::once(&*self.context.keyspace).chain(&*self.context.other_keyspaces);
-        shards.filter_map(|shard| shard.databases().nth(self.db.into()))
-    }
-
     fn key_count(&self) -> u64 {
-        self.databases().map(Database::len).sum::<usize>() as u64
+        self.context.dataset.key_count(self.db.into()) as u64
     }
 
     /// Applies `size` to a key's value. Returns 0 if the key does not exist.
     pub fn measure(&self, key: &[u8], size: impl FnOnce(ValueRef<'_>) -> usize) -> u64 {
-        let found = self
-            .databases()
-            .find_map(|database| database.peek(key, self.context.now_ms));
+        let context = self.context;
+        let found = context.dataset.peek(self.db.into(), key, context.now_ms);
         found.map_or(0, |entry| size(entry.value()) as u64)
     }
 

@@ -8,7 +8,7 @@
 use crate::base::limits::{
     SCRIPT_ELEMENT_OVERHEAD_BYTES, SCRIPT_ESTIMATED_WRITE_BYTES_MAX, SCRIPT_KEY_OVERHEAD_BYTES,
 };
-use crate::data::value::ValueRef;
+use crate::data::value::{StreamId, ValueRef};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::script_cost::ValueSizes;
@@ -182,23 +182,47 @@ fn element_bytes_change(
 
 /// The size of a key including its elements' bytes. O(size of the value).
 fn deep_size(sizes: &ValueSizes<'_, '_>, key: &[u8]) -> i64 {
-    let mut digits = itoa::Buffer::new();
-    let measure = |value: ValueRef<'_>| {
-        let elements = match value {
-            ValueRef::String(_) => 0,
-            ValueRef::List(list) => list.iter().map(<[u8]>::len).sum(),
-            ValueRef::Set(set) => set.iter().map(|one| one.bytes(&mut digits).len()).sum(),
-            ValueRef::Hash(hash) => hash.iter().map(|(f, v)| f.len() + v.len()).sum(),
-            ValueRef::SortedSet(set) => set.iter().map(|(member, _)| member.len()).sum(),
-            ValueRef::Stream(_) | ValueRef::Custom(_) => {
-                let mut serialized = Vec::new();
-                value.serialize(&mut serialized);
-                serialized.len()
-            }
-        };
-        shallow_size(key, value) + elements
-    };
+    let measure = |value: ValueRef<'_>| shallow_size(key, value) + element_bytes(value, usize::MAX);
     sizes.measure(key, measure) as i64
+}
+
+/// The bytes in the first `count` elements of a collection. A stream or a custom value is measured whole.
+fn element_bytes(value: ValueRef<'_>, count: usize) -> usize {
+    let mut digits = itoa::Buffer::new();
+    match value {
+        ValueRef::String(_) => 0,
+        ValueRef::List(list) => list.iter().take(count).map(<[u8]>::len).sum(),
+        ValueRef::Set(set) => set
+            .iter()
+            .take(count)
+            .map(|one| one.bytes(&mut digits).len())
+            .sum(),
+        ValueRef::Hash(hash) => hash
+            .iter()
+            .take(count)
+            .map(|(f, v)| f.len() + v.len())
+            .sum(),
+        ValueRef::SortedSet(set) => set.iter().take(count).map(|(member, _)| member.len()).sum(),
+        ValueRef::Stream(_) | ValueRef::Custom(_) => {
+            let mut serialized = Vec::new();
+            value.serialize(&mut serialized);
+            serialized.len()
+        }
+    }
+}
+
+/// The size of a key, extrapolated from its first `samples` elements. O(samples), except for a custom value.
+pub(super) fn estimated_size(key: &[u8], value: ValueRef<'_>, samples: usize) -> usize {
+    let sampled_bytes = match value {
+        ValueRef::Stream(stream) => {
+            let entries = stream.range(StreamId::MIN, StreamId::MAX).take(samples);
+            let fields = entries.flat_map(|entry| entry.fields());
+            fields.map(|(name, value)| name.len() + value.len()).sum()
+        }
+        _ => element_bytes(value, samples),
+    };
+    let count = value.element_count();
+    shallow_size(key, value) + sampled_bytes.saturating_mul(count) / count.min(samples).max(1)
 }
 
 /// The total length of a reply's strings, plus `overhead` bytes for each element of the reply.

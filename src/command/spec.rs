@@ -46,7 +46,9 @@ pub enum Combine {
     RandomPick,
     /// For `DEBUG DIGEST`: the shards' digests are summed, and the sum is formatted as text.
     Digest,
-    /// Only the shard encoded in the `SCAN` cursor (argument 1) runs the command.
+    /// For `SCAN`: the page ends where the first shard has stopped. A shard does not wait for the others.
+    ScanPage,
+    /// For `SCAN` before cluster version 4: only the shard encoded in the cursor (argument 1) runs the command.
     ShardInCursor,
 }
 

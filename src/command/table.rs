@@ -26,7 +26,7 @@
 //! | 790-799 | replication from and to Redis |
 //! | 800 on | custom commands of an embedding application; these ids are local to the process |
 
-use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use crate::catalog::version;
@@ -35,7 +35,7 @@ use super::families::{
     acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, hot_spots, keys, list, multi,
     pubsub, scripting, sentinel, server, set, stream, string, zset,
 };
-use super::rename::{CommandNames, lock_command_names};
+use super::rename::{CommandNames, Renames, lock_command_names, original_names};
 use super::spec::Spec;
 use super::{custom, group_split, levels, once, pops, replicaof, transaction, user_change};
 
@@ -75,8 +75,11 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     custom::SPECS,
 ];
 
-/// The longest name that the fast lookup table (`Table::buckets`) holds. Longer names are looked up in
-/// `Table::by_name`.
+/// The ids of `EVAL`, `EVALSHA`, `FCALL` and their read-only forms.
+pub(super) const SCRIPT_CALL_IDS: Range<u16> = 600..606;
+
+/// The longest name that the fast lookup table (`NameIndex::buckets`) holds. Longer names are looked up in
+/// `NameIndex::by_name`.
 const SHORT_NAME_BYTES_MAX: usize = 16;
 
 /// Buckets in the fast lookup table: a power of two well above the number of commands.
@@ -87,9 +90,46 @@ struct Table {
     /// The commands that clients can call: neither internal nor disabled by `rename-command`.
     public: Vec<&'static Spec>,
     by_id: Vec<Option<&'static Spec>>,
+    names: NameIndex,
+    original_names: NameIndex,
+}
+
+struct NameIndex {
     by_name: CommandNames,
     /// An open-addressing table keyed by the packed name (see `pack_name`) and its length.
     buckets: Vec<Option<(u128, usize, &'static Spec)>>,
+}
+
+impl NameIndex {
+    fn new(by_name: CommandNames) -> NameIndex {
+        let mut buckets = vec![None; BUCKETS];
+        for (name, &spec) in &by_name {
+            if let Some(packed) = pack_name(name.as_bytes()) {
+                let mut bucket = bucket_of(packed);
+                while buckets[bucket].is_some() {
+                    bucket = (bucket + 1) % BUCKETS;
+                }
+                buckets[bucket] = Some((packed, name.len(), spec));
+            }
+        }
+        NameIndex { by_name, buckets }
+    }
+
+    #[inline]
+    fn find(&self, name: &[u8]) -> Option<&'static Spec> {
+        let Some(packed) = pack_name(name) else {
+            let lower = name.to_ascii_lowercase();
+            return self.by_name.get(std::str::from_utf8(&lower).ok()?).copied();
+        };
+        let mut bucket = bucket_of(packed);
+        while let Some((found, length, spec)) = self.buckets[bucket] {
+            if found == packed && length == name.len() {
+                return Some(spec);
+            }
+            bucket = (bucket + 1) % BUCKETS;
+        }
+        None
+    }
 }
 
 /// Every command of the cluster versions that this node supports.
@@ -114,31 +154,16 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         .collect();
     let highest = numbered.iter().map(|spec| spec.id).max().unwrap_or(0);
     let mut by_id = vec![None; highest as usize + 1];
-    let mut buckets = vec![None; BUCKETS];
     for spec in numbered {
         assert!(by_id[spec.id as usize].is_none(), "id {} twice", spec.id);
         by_id[spec.id as usize] = Some(spec);
     }
-    let by_name = lock_command_names().clone();
-    for (name, &spec) in &by_name {
-        if let Some(packed) = pack_name(name.as_bytes()) {
-            let mut bucket = bucket_of(packed);
-            while buckets[bucket].is_some() {
-                bucket = (bucket + 1) % BUCKETS;
-            }
-            buckets[bucket] = Some((packed, name.len(), spec));
-        }
-    }
-    let named: HashSet<u16> = by_name.values().map(|spec| spec.id).collect();
-    let public = CLIENT_COMMANDS
-        .iter()
-        .filter(|spec| named.contains(&spec.id));
     Table {
-        public: public.copied().collect(),
+        public: Renames::local().commands().collect(),
         all,
         by_id,
-        by_name,
-        buckets,
+        names: NameIndex::new(lock_command_names().clone()),
+        original_names: NameIndex::new(original_names()),
     }
 });
 
@@ -161,21 +186,13 @@ pub fn by_id(id: u16) -> Option<&'static Spec> {
 /// Looks up a command by the name that clients use, ignoring case. O(1).
 #[inline]
 pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
-    let Some(packed) = pack_name(name) else {
-        let lower = name.to_ascii_lowercase();
-        return TABLE
-            .by_name
-            .get(std::str::from_utf8(&lower).ok()?)
-            .copied();
-    };
-    let mut bucket = bucket_of(packed);
-    while let Some((found, length, spec)) = TABLE.buckets[bucket] {
-        if found == packed && length == name.len() {
-            return Some(spec);
-        }
-        bucket = (bucket + 1) % BUCKETS;
-    }
-    None
+    TABLE.names.find(name)
+}
+
+/// Like [`by_name`], as if there were no `rename-command`.
+#[inline]
+pub(super) fn by_original_name(name: &[u8]) -> Option<&'static Spec> {
+    TABLE.original_names.find(name)
 }
 
 /// Packs a name of up to 16 bytes into a number, in lower case. The number and the name's length together identify the
@@ -261,6 +278,11 @@ mod tests {
             let is_exempt = is_scripting || replicaof::is_replicaof_command(spec);
             assert!(has_write_flag == writes || is_exempt, "{name}");
             let runs_a_script = is_scripting && !matches!(spec.keys, Keys::None);
+            assert_eq!(
+                runs_a_script && spec.id < 760,
+                SCRIPT_CALL_IDS.contains(&spec.id),
+                "{name}"
+            );
             // The command runner executes the commands that run other commands, and the shard applies catalog changes
             // itself.
             let needs_no_handler = runs_a_script

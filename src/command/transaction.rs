@@ -251,17 +251,12 @@ pub fn run_transaction(
     }
 }
 
-pub(super) fn are_watched_keys_unchanged(context: &mut Context<'_>, args: Args<'_>) -> bool {
+pub(super) fn are_watched_keys_unchanged(context: &Context<'_>, args: Args<'_>) -> bool {
     let mut unchanged = true;
     for_each_watched_key(args.get(1), |db, key, version| {
-        unchanged &= context.on_shard_of(key, |context| {
-            let database = context.keyspace.db(db as usize);
-            let current = match context.is_legacy {
-                true => database.legacy_version_of(key, context.now_ms),
-                false => database.version_of(key, context.now_ms),
-            };
-            context.catalog.client_visible_version(key, current) == version
-        });
+        let dataset = &context.dataset;
+        let current = dataset.version_of(db.into(), key, context.now_ms, context.is_legacy);
+        unchanged &= context.catalog.client_visible_version(key, current) == version;
     });
     unchanged
 }
@@ -307,7 +302,9 @@ fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let version = context.database().version_of(args.get(1), context.now_ms);
+    let version = context
+        .dataset
+        .version_of(context.db, args.get(1), context.now_ms, false);
     Ok(Reply::Int(
         context.catalog.client_visible_version(args.get(1), version) as i64,
     ))
@@ -315,8 +312,9 @@ fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> 
 
 fn digest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let slots = context.latest_catalog().digest_slots();
-    let digest = context.keyspace.digest_of_slots(&slots);
-    Ok(match context.shard_count {
+    let local = context.require_local_shard()?;
+    let digest = local.keyspace.digest_of_slots(&slots);
+    Ok(match local.shard_count {
         1 => Reply::Raw(format!("+{digest}\r\n").into_bytes().into()),
         _ => Reply::bulk_owned(digest.to_bytes()),
     })

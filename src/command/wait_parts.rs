@@ -203,7 +203,7 @@ fn probe<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (queue, mut readiness) = ((blocking.queue_name)(part), Readiness::Missing);
     let group_reader = blocking.consumer_group_wakeups.as_ref();
     for key in args.iter_from(2) {
-        let entry = context.database().peek(key, context.now_ms);
+        let entry = context.dataset.peek(context.db, key, context.now_ms);
         let value = entry.map(|entry| entry.value());
         if let Some(error) = group_reader.and_then(|reader| (reader.error)(value, key, &queue)) {
             return Err(error);

@@ -1,20 +1,14 @@
-//! Cross-shard commands, which run in one of two ways. Either the shards *lend* the slots of its keys to a
-//! coordinator shard for the duration of the command (a *loan*). Or, as for `FLUSHALL` and `DBSIZE`, every shard runs
-//! the command on its own keyspace.
+//! Cross-shard commands. The shards *lend* the slots of a command's keys to a coordinator shard for the duration of the
+//! command (a *loan*), unless every shard runs it on its own keyspace (`all_shards.rs`).
 
 use crate::base::limits::CROSS_SHARD_KEY_NS;
 use crate::base::slot::{ShardSet, shard_of, slot_of};
-use crate::command::{
-    CATALOG_CHANGE_ID, Combine, KeyScope, Rng, Route, combine_replies, for_each_db_key, mutation,
-    run_with_owned_reply,
-};
+use crate::command::{KeyScope, Route, for_each_db_key, mutation, spec_at_version};
 use crate::data::keyspace::{Keyspace, LoanKey};
-use crate::net::resp::{Args, Reply};
 
-use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
+use super::execute::{Command, Host};
 use super::gathered::can_run_on_any_shard;
 use super::loan::{Loan, LoanId, ShardMessage};
-use super::recording_host::RecordingHost;
 use super::worker::{Shard, StepOutcome};
 
 impl Shard {
@@ -33,9 +27,11 @@ impl Shard {
             );
             return StepOutcome::Stalled;
         };
-        if let Route::ReadAll(combine) | Route::WriteAll(combine) = command.spec.route {
+        let spec = spec_at_version(command.spec, self.catalog.version());
+        if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
             self.return_keyspaces(None, host);
-            return self.step_all_shard_command(command, args, combine, host);
+            let command = Command { spec, ..*command };
+            return self.step_all_shard_command(&command, args, combine, host);
         }
         if self.gathered_keyspaces.is_some() && can_run_on_any_shard(command.spec) {
             return self.run_on_all_keyspaces(command, host);
@@ -150,133 +146,5 @@ impl Shard {
                 }
             }
         }
-    }
-
-    /// Advances a command that every shard runs at this log position. Shard 0 combines the replies; a command with a
-    /// scan cursor runs only on the cursor's shard. After running the command, a shard suspends all other work until
-    /// every shard has run it. Otherwise a fast shard could acknowledge writes that the command missed, while the
-    /// command sees writes that a slow shard has not yet made visible.
-    fn step_all_shard_command(
-        &mut self,
-        command: &Command<'_>,
-        args: Args<'_>,
-        combine: Combine,
-        host: &mut impl Host,
-    ) -> StepOutcome {
-        let shard_for_cursor = |args: Args<'_>| {
-            let cursor = args
-                .try_get(1)
-                .and_then(crate::net::resp::parse_int)
-                .unwrap_or(0);
-            crate::command::shard_for_cursor(cursor as u64, self.shards)
-        };
-        if combine == Combine::ShardInCursor {
-            if shard_for_cursor(args) == self.id {
-                if self.keyspace.has_lent_slots() {
-                    return StepOutcome::Stalled;
-                }
-                self.execute(command, &mut [], host);
-            }
-            return StepOutcome::Done;
-        }
-        if combine == Combine::Unsynchronized {
-            let reply = self.run_on_own_keyspace(command, args, host);
-            if self.id == 0 {
-                let timing = host.start_timing(command.spec, args);
-                finish_command(command, args, timing, &reply, host);
-            }
-            return StepOutcome::Done;
-        }
-        // Wait for lent slots. Otherwise the command would miss their keys, or those would reappear after a flush.
-        if self.keyspace.has_lent_slots() {
-            return StepOutcome::Stalled;
-        }
-        if super::unowned::needs_finished_key_drop(command.spec)
-            && !self.drop_remaining_unowned_keys(host)
-        {
-            return StepOutcome::Stalled;
-        }
-        if self.id != 0 {
-            let reply = self.run_on_own_keyspace(command, args, host);
-            let woke_waiters = self.notify_coordinator_when_served(command.id, host);
-            host.send(
-                0,
-                ShardMessage::PartialReply {
-                    id: command.id,
-                    reply,
-                    woke_waiters,
-                },
-            );
-            self.suspended_by = Some(command.id);
-            return StepOutcome::Done;
-        }
-        if !self.cursor.has_run_locally {
-            let reply = self.run_on_own_keyspace(command, args, host);
-            self.partial_replies
-                .entry(command.id)
-                .or_default()
-                .push(reply);
-            self.cursor.has_run_locally = true;
-        }
-        if self.partial_replies.get(&command.id).map_or(0, Vec::len) < self.shards {
-            return StepOutcome::Stalled;
-        }
-        let partial_replies = self.partial_replies.remove(&command.id).unwrap_or_default();
-        let timing = host.start_timing(command.spec, args);
-        let mut log_rng = Rng::new(command.seed);
-        let rng = command.rng(&mut self.rng, &mut log_rng);
-        let reply = combine_replies(combine, partial_replies, rng);
-        match self.waiting.holds.contains(command.id) {
-            true => self.reply_after_waiters(command, args, timing, &reply, host),
-            false => finish_command(command, args, timing, &reply, host),
-        }
-        for shard in 1..self.shards {
-            host.send(shard, ShardMessage::Release { id: command.id });
-        }
-        StepOutcome::Done
-    }
-
-    /// Runs an all-shard command on this shard's keyspace, and returns this shard's partial reply.
-    fn run_on_own_keyspace(
-        &mut self,
-        command: &Command<'_>,
-        args: Args<'_>,
-        host: &mut impl Host,
-    ) -> Reply<'static> {
-        if command.spec.id == CATALOG_CHANGE_ID {
-            return self.change_catalog(args);
-        }
-        let mut log_rng = Rng::new(command.seed);
-        let rng = command.rng(&mut self.rng, &mut log_rng);
-        let shard_position = (self.id, self.shards);
-        let resources = ExecResources {
-            others: &mut [],
-            catalog: &self.catalog,
-            changed_catalog: &mut self.changed_catalog,
-            sink: &mut self.sink,
-        };
-        let mut context = command.context(&mut self.keyspace, resources, rng, shard_position);
-        let caller = command.caller;
-        let version = context.version;
-        if !self.waiting.has_waiters() {
-            let reply = run_with_owned_reply(
-                command.spec,
-                &mut context,
-                args,
-                &mut CallerListener { host, caller },
-            );
-            self.adopt_changed_catalog(version, host);
-            return reply;
-        }
-        let mut recorder = RecordingHost::new(host, false);
-        let mut listener = CallerListener {
-            host: &mut recorder,
-            caller,
-        };
-        let reply = run_with_owned_reply(command.spec, &mut context, args, &mut listener);
-        let ready = recorder.ready_keys;
-        self.adopt_changed_catalog(version, host);
-        self.wake_after_all_shard_command(command.id, ready, host);
-        reply
     }
 }

@@ -11,8 +11,8 @@ use crate::command::mutation::Trailer;
 use crate::command::pops::{self, CANCELLED_ERROR};
 use crate::command::wait_parts::ReadyKey;
 use crate::command::{
-    CATALOG_CHANGE_ID, ChangeOrigin, Context, Fanout, Listener, LongScript, PermissionDenial, Rng,
-    ScriptMode, Spec, mutation, run, user_or_deny_all,
+    CATALOG_CHANGE_ID, ChangeOrigin, Context, Dataset, Fanout, Listener, LongScript,
+    PermissionDenial, Renames, Rng, ScriptMode, Spec, Visibility, mutation, run, user_or_deny_all,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
@@ -174,7 +174,7 @@ pub(super) struct Command<'d> {
 
 /// The state that a command uses besides its keyspace.
 pub(super) struct ExecResources<'c> {
-    /// See [`Context::other_keyspaces`].
+    /// See [`Dataset::new`].
     pub others: &'c mut [Keyspace],
     pub catalog: &'c Catalog,
     pub changed_catalog: &'c mut Option<Arc<Catalog>>,
@@ -310,8 +310,12 @@ impl<'d> Command<'d> {
         let user = mutation::user(self.bytes, self.header);
         Context {
             user: user.map(|name| user_or_deny_all(resources.catalog, name)),
-            keyspace,
-            other_keyspaces: resources.others,
+            dataset: Dataset::new(
+                keyspace,
+                resources.others,
+                shard_position,
+                Visibility::for_command(self.spec),
+            ),
             catalog: resources.catalog,
             changed_catalog: resources.changed_catalog,
             sink: resources.sink,
@@ -320,8 +324,6 @@ impl<'d> Command<'d> {
             expiry_cutoff_ms: self.now_ms,
             version: self.version,
             rng,
-            shard: shard_position.0,
-            shard_count: shard_position.1,
             resp3: self
                 .caller
                 .is_some_and(|caller| caller.protocol == Protocol::Resp3),
@@ -337,6 +339,8 @@ impl<'d> Command<'d> {
                     .is_none_or(|caller| caller.is_shadow() && self.header.is_provisional()),
             },
             in_script: false,
+            may_caller_write: false,
+            renames: Renames::of_command(self.bytes, self.header),
             is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: mutation::trailer(
@@ -350,7 +354,7 @@ impl<'d> Command<'d> {
 
 impl Shard {
     /// Runs a command on this keyspace and replies. `others` are the other shards' keyspaces, if the command may touch
-    /// any key ([`Context::other_keyspaces`]).
+    /// any key.
     #[inline]
     pub(super) fn execute(
         &mut self,

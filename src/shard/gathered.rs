@@ -2,7 +2,7 @@
 //! which runs the command and then gives the keyspace back. Consecutive such commands share one loan.
 //!
 //! Scripts, and transactions with scripts, can look up their keys in any shard's keyspace
-//! ([`Context::other_keyspaces`](crate::command::Context::other_keyspaces)). So shard 0 can run all of them, and runs a
+//! ([`Dataset`](crate::command::Dataset)). So shard 0 can run all of them, and runs a
 //! whole sequence of them before it gives back the keyspaces. The other shards then skip those commands.
 
 use std::sync::Arc;

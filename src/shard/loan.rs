@@ -22,6 +22,12 @@ pub enum Loan {
     Keyspace(Box<Keyspace>),
 }
 
+/// One shard's reply to a command that every shard runs, and how long it took.
+pub struct PartialReply {
+    pub reply: Reply<'static>,
+    pub elapsed_ns: u64,
+}
+
 /// A message between shards.
 pub enum ShardMessage {
     /// Participant to coordinator: the keys that the command needs, and whether the participant has blocked clients.
@@ -46,7 +52,7 @@ pub enum ShardMessage {
     /// blocked client there.
     PartialReply {
         id: LoanId,
-        reply: Reply<'static>,
+        reply: PartialReply,
         woke_waiters: bool,
     },
     /// Coordinator to participants: all shards have run the command, so they may resume.

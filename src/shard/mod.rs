@@ -34,6 +34,7 @@
 //!
 //! Routing requests to shards, and replies back to clients, is done in `node/`.
 
+mod all_shards;
 mod blocking;
 mod catalog;
 mod cross_shard;

@@ -14,7 +14,7 @@ use std::ops::Range;
 use crate::base::layout::Layout;
 use crate::base::slot::{SLOTS, ShardSet, shard_of, slot_of};
 use crate::command::{
-    KeyScope, MultiShardKind, ScriptIdentity, Spec, by_id, decode_queued_command,
+    KeyScope, MultiShardKind, Renames, ScriptIdentity, Spec, by_id, decode_queued_command,
     for_each_db_key_without_catalog, mutation,
 };
 use crate::net::resp::{Args, Span};
@@ -223,7 +223,9 @@ impl Planner {
             by_id(header.id)?,
             mutation::parse_args(bytes, header, spans)?,
         );
-        if let Some((name, slot)) = ScriptIdentity::from_request(spec, args) {
+        if let Some((name, slot)) = ScriptIdentity::from_request(spec, args)
+            && !Renames::of_command(bytes, header).reuse_a_name()
+        {
             if self.plan.scripts.last() != Some(&name) {
                 self.plan.scripts.push(name);
             }

@@ -16,21 +16,21 @@ use crate::base::config::EvictionOrder;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, ServedSlots, version};
 use crate::command::{
-    ConfinementCache, Context, KeyScope, Rng, Spec, by_id, custom, for_each_db_key,
-    is_rejected_while_replicating, mutation,
+    ConfinementCache, Context, Dataset, KeyScope, Renames, Rng, Spec, Visibility, by_id, custom,
+    for_each_db_key, is_rejected_while_replicating, mutation,
 };
 use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionPace, CompactionProgress, EvictionPool, Keyspace,
     PREFETCH_BATCH_LEN, PropagationBuffer, ScanOrderRange, UnconfirmedPops, VictimSearch, Victims,
 };
 use crate::data::value::SampleRound;
-use crate::net::resp::{Reply, Span};
+use crate::net::resp::Span;
 use crate::rt::allocator;
 
 use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::GatheredKeyspaces;
-use super::loan::{Loan, LoanId, ShardMessage};
+use super::loan::{Loan, LoanId, PartialReply, ShardMessage};
 use super::reads::DeferredRead;
 use super::router::Fences;
 use super::snapshot::RunningSnapshot;
@@ -70,7 +70,7 @@ pub struct Shard {
     /// keyspace.
     pub(super) skip_commands_through: Option<LoanId>,
     /// On shard 0: the replies collected so far for each command that runs on every shard.
-    pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
+    pub(super) partial_replies: HashMap<LoanId, Vec<PartialReply>>,
     /// This shard's results for its *subrequests* in the current batch. A subrequest is one shard's portion of a
     /// multi-shard command such as `MGET`.
     pub(super) subrequest_outputs: SubrequestOutputs,
@@ -396,8 +396,12 @@ impl Shard {
     #[inline]
     pub fn context(&mut self, db: usize, now_ms: u64, resp3: bool) -> Context<'_> {
         Context {
-            keyspace: &mut self.keyspace,
-            other_keyspaces: &mut [],
+            dataset: Dataset::new(
+                &mut self.keyspace,
+                &mut [],
+                (self.id, self.shards),
+                Visibility::Local,
+            ),
             catalog: &self.catalog,
             changed_catalog: &mut self.changed_catalog,
             user: None,
@@ -407,8 +411,6 @@ impl Shard {
             expiry_cutoff_ms: now_ms,
             version: 0,
             rng: &mut self.rng,
-            shard: self.id,
-            shard_count: self.shards,
             resp3,
             is_memory_full: false,
             is_legacy: false,
@@ -416,6 +418,8 @@ impl Shard {
             is_no_touch: false,
             script_mode: Default::default(),
             in_script: false,
+            may_caller_write: false,
+            renames: Renames::local(),
             is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: None,

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::catalog::{Catalog, CatalogChange, version};
-use crate::command::{Context, Flags, Group, Rng, Route, Spec, resolve, run, runs_script};
+use crate::command::{
+    Context, Dataset, Flags, Group, Renames, Rng, Route, Spec, Visibility, resolve, run,
+    runs_script,
+};
 use crate::data::keyspace::{ChangeSink, Keyspace};
 use crate::data::rdb::{Entry, RdbDialect, read_value};
 use crate::features::replicaof::{emit_append_commands, with_absolute_expiry};
@@ -137,8 +140,7 @@ impl Replay {
         self.key_version += 1;
         let mut changed_catalog = None;
         action(&mut Context {
-            keyspace: &mut self.keyspace,
-            other_keyspaces: &mut [],
+            dataset: Dataset::new(&mut self.keyspace, &mut [], (0, 1), Visibility::Local),
             catalog: &self.catalog,
             changed_catalog: &mut changed_catalog,
             user: None,
@@ -148,8 +150,6 @@ impl Replay {
             expiry_cutoff_ms: 0,
             version: self.key_version,
             rng: &mut Rng::new(self.key_version),
-            shard: 0,
-            shard_count: 1,
             resp3: false,
             is_memory_full: false,
             is_legacy: false,
@@ -157,6 +157,8 @@ impl Replay {
             is_no_touch: false,
             script_mode: Default::default(),
             in_script: false,
+            may_caller_write: false,
+            renames: Renames::local(),
             is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: None,

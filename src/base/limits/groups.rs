@@ -45,9 +45,9 @@ pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 /// The maximum number of keys in one step of an incremental scan over the whole keyspace: about a millisecond of work.
 pub const KEYSPACE_WALK_STEP_KEYS_MAX: u64 = 2000;
 
-/// The fewest keys that a shard visits for one `SCAN` of the whole cluster, unless `COUNT` is lower. The scan advances
-/// only as far as its slowest shard, which with fewer keys and many shards would be almost nowhere.
-pub const CLUSTER_SCAN_SHARD_KEYS_MIN: usize = 4;
+/// The fewest keys that each shard visits for one `SCAN`, unless `COUNT` is lower. The scan advances only as far as its
+/// slowest shard, which with fewer keys and many shards would be almost nowhere.
+pub const SCAN_SHARD_KEYS_MIN: usize = 4;
 
 /// How long the source of an event stream holds a poll while it has no events. The empty response is its heartbeat.
 pub const EVENT_POLL_MS: u64 = 250;

@@ -1,6 +1,6 @@
 //! Sampled command timing. Reading the clock for every command would cost more than many commands do.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// One in this many short commands is timed.
 const SAMPLE_INTERVAL: u32 = 16;
@@ -65,6 +65,18 @@ impl Timing {
                 weight: 1,
             },
             _ => self,
+        }
+    }
+
+    /// Adds work that was done before the start, or on other threads.
+    pub fn including(self, elapsed_ns: u64) -> Timing {
+        let earlier = |at: Instant| {
+            at.checked_sub(Duration::from_nanos(elapsed_ns))
+                .unwrap_or(at)
+        };
+        Timing {
+            started_at: self.started_at.map(earlier),
+            ..self
         }
     }
 

@@ -2,6 +2,7 @@
 //! code in `node/` executes them, except those that read a key, such as `MEMORY USAGE`, whose handlers are here.
 
 use crate::command::context::Context;
+use crate::command::script_data::estimated_size;
 use crate::command::spec::{Flags, Group, Keys, Outcome, Route, Spec};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -296,10 +297,11 @@ fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k>
     let entry = context.peek_entry(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
     let mut serialized = Vec::new();
     entry.value().serialize(&mut serialized);
-    let (address, encoding) = (entry.address(), entry.value().encoding());
+    let inspector = context.require_local_shard()?.database.inspector();
+    let (address, encoding) = (inspector.address(entry), entry.value().encoding());
     let length = serialized.len();
-    let idle_s = entry
-        .clock()
+    let idle_s = inspector
+        .clock(entry)
         .map_or(0, |clock| clock.idle_s(context.now_ms));
     let last_access_s = (context.now_ms / 1000).saturating_sub(idle_s);
     Ok(status_reply(format!(
@@ -326,21 +328,30 @@ fn debug_digest_value<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Array(digests.collect()))
 }
 
-/// `MEMORY USAGE key [SAMPLES count]`. `SAMPLES` is ignored, since every data structure tracks its own size.
+/// How many elements the estimate of `MEMORY USAGE` measures by default, as in Redis.
+const DEFAULT_SAMPLES: usize = 5;
+
+/// `MEMORY USAGE key [SAMPLES count]`. Every data structure tracks its allocated size, so `SAMPLES` affects only the
+/// estimate that replaces it in a script that may write.
 fn memory_usage<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    match args.len() {
-        3 => {}
-        5 if args.is(3, "samples") => {
-            let samples = parse_int(args.get(4)).ok_or(Error::NOT_INTEGER)?;
-            if samples < 0 {
-                return Err(Error::SYNTAX);
-            }
-        }
+    let samples = match args.len() {
+        3 => DEFAULT_SAMPLES,
+        5 if args.is(3, "samples") => match parse_int(args.get(4)).ok_or(Error::NOT_INTEGER)? {
+            ..0 => return Err(Error::SYNTAX),
+            0 => usize::MAX,
+            samples => samples as usize,
+        },
         _ => return Err(Error::SYNTAX),
-    }
+    };
     let key = args.get(2);
-    Ok(match context.peek_entry(key) {
-        Some(entry) => Reply::count(entry.allocated_bytes()),
-        None => Reply::Null,
-    })
+    let Some(entry) = context.peek_entry(key) else {
+        return Ok(Reply::Null);
+    };
+    if let Some(local) = context.local_shard() {
+        let inspector = local.database.inspector();
+        return Ok(Reply::count(inspector.allocated_bytes(entry)));
+    }
+    let bytes = estimated_size(key, entry.value(), samples);
+    context.sink.scanned_units += entry.value().element_count().min(samples);
+    Ok(Reply::count(bytes))
 }

@@ -34,6 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::catalog::{Catalog, version};
+use crate::command::{Dataset, Renames, Visibility};
 use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, PropagationBuffer};
 use crate::net::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
@@ -45,7 +46,7 @@ const DEFAULT_NOW_MS: u64 = 1_700_000_000_000;
 /// A test fixture: a keyspace, with the state that a client connection and the Raft log would otherwise supply.
 pub(crate) struct Fixture {
     pub keyspace: Keyspace,
-    /// The other shards' keyspaces, as in `Context::other_keyspaces`.
+    /// The other shards' keyspaces, as in `Dataset::new`.
     other_keyspaces: Vec<Keyspace>,
     pub catalog: Arc<Catalog>,
     pub db: usize,
@@ -114,6 +115,9 @@ impl Fixture {
     /// A fixture whose keys are spread over several shards. Each command runs through `run_nested`, like a command
     /// inside a transaction or a Lua script, and so can reach every shard.
     pub fn with_shards(shard_count: usize) -> Fixture {
+        if shard_count == 1 {
+            return Fixture::new();
+        }
         let others = (1..shard_count).map(|_| Keyspace::new(1));
         Fixture {
             other_keyspaces: [Keyspace::placeholder()]
@@ -130,9 +134,17 @@ impl Fixture {
         self.log_position += 1;
         self.changes.clear();
         let (mut changed_catalog, mut sink) = (None, ChangeSink::default());
+        let spec = resolve_command(args);
+        let visibility = spec
+            .as_ref()
+            .map_or(Visibility::Local, |spec| Visibility::for_command(spec));
         let mut context = Context {
-            keyspace: &mut self.keyspace,
-            other_keyspaces: &mut self.other_keyspaces,
+            dataset: Dataset::new(
+                &mut self.keyspace,
+                &mut self.other_keyspaces,
+                (self.shard, self.shard_count),
+                visibility,
+            ),
             catalog: &self.catalog,
             changed_catalog: &mut changed_catalog,
             user: None,
@@ -142,8 +154,6 @@ impl Fixture {
             expiry_cutoff_ms: if self.is_from_source { 0 } else { self.now_ms },
             version: self.log_position,
             rng: &mut Rng::new(self.log_position),
-            shard: self.shard,
-            shard_count: self.shard_count,
             resp3: self.protocol == Protocol::Resp3,
             is_memory_full: false,
             is_legacy: false,
@@ -151,13 +161,15 @@ impl Fixture {
             is_no_touch: false,
             script_mode: Default::default(),
             in_script: false,
+            may_caller_write: false,
+            renames: Renames::NONE,
             is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: None,
         };
-        let reply = match resolve_command(args) {
+        let reply = match spec {
             Err(error) => Reply::Error(error),
-            Ok(spec) if !context.other_keyspaces.is_empty() => {
+            Ok(spec) if context.dataset.has_other_shards() => {
                 run_nested(&mut context, spec, self.db as u8, args, &mut self.changes)
             }
             Ok(spec) => run_with_owned_reply(spec, &mut context, args, &mut self.changes),

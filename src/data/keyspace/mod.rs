@@ -9,8 +9,8 @@
 //! - While a checkpoint is being written, a key's old value is saved before the key changes (copy-on-write).
 //! - Commands change keys only through the write handle (`write_handle.rs`), which reports each change to the change
 //!   sink (`change_sink.rs`), an event buffer for listeners such as keyspace notifications.
-//! - No replicated state depends on the hash table's iteration order. Only the read commands `SCAN`, `KEYS` and
-//!   `RANDOMKEY` expose it.
+//! - No replicated state depends on the hash table's layout, on allocations or on access clocks. Logged commands have no
+//!   access to them (`command/context/dataset.rs`).
 //!
 //! `shard/` maps hash slots to shards, and orders the loans between them (`slot_loan.rs`). `command/` finds a
 //! command's keys.
@@ -25,6 +25,7 @@ mod dirty_keys;
 mod entry;
 mod expiry;
 mod export;
+mod inspector;
 mod key_counts;
 mod prefetch;
 mod propagation;
@@ -45,13 +46,14 @@ pub use database::Database;
 pub use digest::ScanOrderRange;
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
 pub use export::{ExportProgress, ExportStep};
+pub use inspector::Inspector;
 pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
 #[cfg(test)]
 pub use slot_loan::{LoanBug, PLANTED_LOAN_BUG};
 pub use slot_loan::{LoanKey, SlotLoan};
 pub use snapshot::SnapshotProgress;
-pub use table::{Hash64, SCAN_POSITION_BITS, Table};
+pub use table::{Hash64, SCAN_POSITION_BITS, ScanPage, Table};
 pub use unconfirmed_pops::UnconfirmedPops;
 pub use unowned_keys::UnownedKeysCursor;
 pub use victims::{EvictionPool, Victim, VictimSearch, Victims};

@@ -103,6 +103,15 @@ impl<'v> StringRef<'v> {
             StringRef::Bytes(_) | StringRef::Growable(_) => "raw",
         }
     }
+
+    /// The representation that `SET` would give these bytes.
+    pub fn encoding_after_set(self) -> &'static str {
+        match self.len() {
+            _ if self.as_int().is_some() => "int",
+            ..=EMBSTR_BYTES_MAX => "embstr",
+            _ => "raw",
+        }
+    }
 }
 
 /// A borrowed value.

@@ -107,12 +107,17 @@ impl Replica {
             };
             while freed < bytes && evicted < EVENTUAL_EVICTION_STEP_KEYS_MAX {
                 let (database, seed) = (self.keyspace.db_mut(db), self.rng.next_u64());
+                let inspector = database.inspector();
                 let mut sample = database.sample(EVENTUAL_EVICTION_SAMPLE_KEYS, true, seed);
                 sample.sort_by_key(|entry| entry.version());
-                sample.dedup_by_key(|entry| entry.address());
+                sample.dedup_by_key(|entry| entry.key());
                 let oldest = sample.iter().take(sample.len().div_ceil(8));
-                let oldest =
-                    oldest.map(|entry| (entry.key().to_vec(), entry.allocated_bytes() as u64));
+                let oldest = oldest.map(|entry| {
+                    (
+                        entry.key().to_vec(),
+                        inspector.allocated_bytes(*entry) as u64,
+                    )
+                });
                 let oldest: Vec<(Vec<u8>, u64)> = oldest.collect();
                 if oldest.is_empty() {
                     break;

@@ -120,6 +120,7 @@ impl Replica {
     ) {
         let (metadata_by_db, hasher, databases) =
             (&self.metadata_by_db, &self.hasher, self.database_mask);
+        let inspector = self.keyspace.inspector();
         self.keyspace.for_each_in_range(slice, |db, entry| {
             let (metadata, hash) = (&metadata_by_db[usize::from(db)], hasher.hash(entry.key()));
             let stamps = metadata.stamps_of(hash, entry);
@@ -144,7 +145,7 @@ impl Replica {
                 scan_position: hash.sort_key(),
                 write_stamp: counter.map_or(stamps.write_stamp, |_| COUNTER_STAMP),
                 fingerprint: state_hash,
-                record_bytes: entry.allocated_bytes() as u32,
+                record_bytes: inspector.allocated_bytes(entry) as u32,
             };
             item.encode(out);
         });

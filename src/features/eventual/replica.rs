@@ -12,8 +12,8 @@ use crate::base::metrics::Timing;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
 use crate::command::{
-    ChangeOrigin, Context, Fanout, Flags, Listener, PermissionDenial, Rng, Spec, counter_increment,
-    run,
+    ChangeOrigin, Context, Dataset, Fanout, Flags, Listener, PermissionDenial, Renames, Rng, Spec,
+    Visibility, counter_increment, run,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{
@@ -353,8 +353,12 @@ impl Replica {
             false => self.prepare_write(request.spec, db, args, request.now_ms),
         };
         let mut context = Context {
-            keyspace: &mut self.keyspace,
-            other_keyspaces: &mut [],
+            dataset: Dataset::new(
+                &mut self.keyspace,
+                &mut [],
+                self.shard_index_and_count,
+                Visibility::Local,
+            ),
             catalog,
             changed_catalog: &mut self.changed_catalog,
             user: request.user,
@@ -364,8 +368,6 @@ impl Replica {
             expiry_cutoff_ms: request.now_ms,
             version: stamp.0,
             rng: &mut self.rng,
-            shard: self.shard_index_and_count.0,
-            shard_count: self.shard_index_and_count.1,
             resp3: request.resp3,
             is_memory_full: request.is_memory_full,
             is_legacy: false,
@@ -373,6 +375,8 @@ impl Replica {
             is_no_touch: false,
             script_mode: Default::default(),
             in_script: false,
+            may_caller_write: false,
+            renames: Renames::local(),
             is_reply_stored: false,
             reply_bytes_max: None,
             subscriber_counts: None,

@@ -6,10 +6,8 @@ use crate::base::slot::{shard_of, slot_of};
 use crate::client::{
     Client, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command,
 };
-use crate::command::{
-    Combine, Route, Spec, built_in_command, by_id, mutation, shard_for_cursor, user_or_deny_all,
-};
-use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, Span, parse_int};
+use crate::command::{Combine, Route, Spec, built_in_command, by_id, mutation, user_or_deny_all};
+use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, Span};
 use crate::shard::Caller;
 
 use super::databases::EventualRunner;
@@ -90,13 +88,9 @@ impl<H: Host> EventualRunner<'_, H> {
                 _ => core_of(slot_of(args.get(1))),
             });
         }
-        if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
-            return match combine {
-                Combine::ShardInCursor => {
-                    let cursor = args.try_get(1).and_then(parse_int).unwrap_or(0);
-                    TargetCores::Core(layout.core_of(shard_for_cursor(cursor as u64, shards)))
-                }
-                _ if shards == 1 => TargetCores::Core(layout.core_of(0)),
+        if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
+            return match shards {
+                1 => TargetCores::Core(layout.core_of(0)),
                 _ => TargetCores::AllShards,
             };
         }

@@ -60,6 +60,9 @@ struct Restore<'r> {
     commits: BTreeSet<AttemptId>,
     /// Those of the first base, which this process has adopted.
     settings: Option<ReplaySettings>,
+    have_renames_changed: bool,
+    /// See [`ArchivedEntry::uses_local_renames`].
+    uses_local_renames: bool,
     highest_epoch: u32,
     read_bytes: u64,
     summary: RestoreSummary,
@@ -97,6 +100,8 @@ pub fn restore(
         index,
         commits: plan.commits.clone(),
         settings: None,
+        have_renames_changed: false,
+        uses_local_renames: false,
         highest_epoch: 0,
         read_bytes: 0,
         summary: RestoreSummary::default(),
@@ -205,12 +210,7 @@ impl Restore<'_> {
                 .renames
                 .iter()
                 .try_for_each(|(old, new)| rename(old, new))?,
-            Some(adopted) if adopted != found => {
-                let omission =
-                    "the effect of a change of rename-command on scripts that call those commands";
-                self.summary.omissions.insert(omission.into());
-            }
-            Some(_) => {}
+            Some(adopted) => self.have_renames_changed |= adopted != found,
         }
         self.settings.get_or_insert_with(|| found.clone());
         Ok(())
@@ -248,6 +248,7 @@ impl Restore<'_> {
             };
             let entry = ArchivedEntry::decode(index, payload)?;
             time_ms = entry.time_ms;
+            self.uses_local_renames |= entry.uses_local_renames();
             replay.apply(entry)?;
             self.summary.entries += 1;
             (self.on_progress)(self.summary.entries, self.read_bytes + records.read_bytes);
@@ -256,6 +257,11 @@ impl Restore<'_> {
             .settings
             .iter()
             .try_for_each(|settings| self.check_settings(settings))?;
+        if self.have_renames_changed && self.uses_local_renames {
+            let omission =
+                "the effect of a change of rename-command on scripts that call those commands";
+            self.summary.omissions.insert(omission.into());
+        }
         self.read_bytes += records.read_bytes;
         self.highest_epoch = self.highest_epoch.max(epoch_of(term));
         self.summary.last_entry_ms = self.summary.last_entry_ms.max(time_ms);

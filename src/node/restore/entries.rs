@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::command::mutation::{self, MutationHeader};
+use crate::command::mutation::{self, MutationHeader, Trailer};
+use crate::command::{cross_group, may_run_scripts};
 use crate::node::order::call_id::CallMarker;
 use crate::node::order::entry;
 use crate::raft::{Committed, EntryDecoder, group_of};
@@ -37,6 +38,14 @@ impl ArchivedEntry {
                 .filter(|commands| !commands.is_empty())
                 .collect(),
             payload,
+        })
+    }
+
+    /// Whether a script may depend on the replaying node's `rename-command` lines, as before cluster version 4.
+    pub(super) fn uses_local_renames(&self) -> bool {
+        self.commands().any(|(header, bytes)| {
+            (may_run_scripts(header.id) || cross_group::carries_part(header.id))
+                && mutation::trailer(bytes, header, Trailer::Renames).is_none()
         })
     }
 

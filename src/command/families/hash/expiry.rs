@@ -358,7 +358,7 @@ pub(in crate::command) fn remove_expired_fields(
             hash.remove(field);
         }
     }
-    context.database().add_expired_fields(expired.len());
+    context.count_expired_fields(expired.len());
     let mut handle = context.write_handle();
     handle.record_secondary_event(key, FIELD_EXPIRED_EVENT);
     handle.schedule_field_expiry(key, false);

@@ -9,7 +9,7 @@ use crate::net::resp::{Args, Error, Reply};
 use super::rename::parse_db_index;
 
 pub(super) fn dbsize<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    Ok(Reply::count(context.database().len()))
+    Ok(Reply::count(context.dataset.partial_key_count(context.db)))
 }
 
 pub(super) fn flushdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -38,7 +38,7 @@ fn clear_database(context: &mut Context<'_>, db: usize) {
     // Clear the database even if it is empty on this shard: another shard may have keys in it, and the key versions
     // that WATCH compares must not depend on the shard count.
     context.write_handle_of(db).clear();
-    let pops = &mut context.keyspace.unconfirmed_pops;
+    let pops = context.dataset.unconfirmed_pops();
     pops.remove(|pop| usize::from(pop.info.db) == db);
 }
 
@@ -58,6 +58,6 @@ pub(super) fn swapdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     } else {
         context.version
     };
-    context.keyspace.swap(a, b, version, context.sink);
+    context.swap_databases(a, b, version);
     Ok(Reply::Ok)
 }

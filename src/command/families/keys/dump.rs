@@ -152,8 +152,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         context.remove(key);
     } else {
         context.set(key, value, expires_at_ms);
-        let database = context.keyspace.db_mut(context.db);
-        database.restore_access_clock(key, options.idle_s, options.frequency, context.now_ms);
+        context.restore_access_clock(key, options.idle_s, options.frequency);
     }
     Ok(Reply::Ok)
 }

@@ -13,13 +13,15 @@ mod dump;
 mod object;
 mod rename;
 mod scan;
+mod shard_scan;
 mod sort;
 mod specs;
 mod ttl;
 
 pub(in crate::command) use dump::{dump_payload_as, write_restore_mutation};
-pub(in crate::command) use scan::{ScanOptions, random_entry};
-pub use scan::{cursor_at, position_of_cursor, shard_for_cursor};
+pub(in crate::command) use scan::{ScanOptions, combine_scan_parts, random_entry};
+pub use scan::{cursor_at, merge_scan_parts, position_of_cursor};
+pub use shard_scan::{shard_for_cursor, spec_at_version};
 pub use specs::{EVICT_ID, EXPIRE_ID, TOUCH_ID};
 pub(in crate::command) use specs::{RESTORE_IDS, SPECS};
 

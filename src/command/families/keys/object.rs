@@ -8,6 +8,7 @@ use crate::catalog::version::THIRD;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
 use crate::data::keyspace::{AccessClock, EntryRef};
+use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Error, Reply};
 
 use super::specs::{KEY_AT_ARGUMENT_2, spec};
@@ -97,8 +98,14 @@ const HELP_LINES_BEFORE_V3: &[&str] = &[
 ];
 
 pub(super) fn encoding<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let is_local = context.local_shard().is_some();
     reply_for_key(context, args, |entry| {
-        Ok(Reply::bulk(entry.value().encoding().as_bytes()))
+        let encoding = match entry.value() {
+            // A string's representation depends on whether the node has loaded it from a checkpoint.
+            ValueRef::String(string) if !is_local => string.encoding_after_set(),
+            value => value.encoding(),
+        };
+        Ok(Reply::bulk(encoding.as_bytes()))
     })
 }
 
@@ -118,8 +125,9 @@ pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (now_ms, policy) = (context.now_ms, context.catalog.eviction().policy);
     let eviction_order = policy.map(|policy| policy.order);
+    let inspector = context.require_local_shard()?.database.inspector();
     reply_for_key(context, args, |entry| {
-        match (eviction_order, entry.clock()) {
+        match (eviction_order, inspector.clock(entry)) {
             (Some(EvictionOrder::LeastRecentlyUsed), clock) => {
                 let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
                 Ok(Reply::Int(idle_s as i64))
@@ -139,11 +147,14 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let now_ms = context.now_ms;
     let eviction = *context.catalog.eviction();
     let eviction_order = eviction.policy.map(|policy| policy.order);
+    let inspector = context.require_local_shard()?.database.inspector();
     reply_for_key(context, args, |entry| {
         if eviction_order == Some(EvictionOrder::LeastFrequentlyUsed) {
             let frequency =
                 |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
-            return Ok(Reply::Int(entry.clock().map_or(0, frequency).into()));
+            return Ok(Reply::Int(
+                inspector.clock(entry).map_or(0, frequency).into(),
+            ));
         }
         Err(Error::from_static(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \

@@ -85,7 +85,7 @@ pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let Some(entry) = context.entry(from) else {
         return Ok(Reply::Int(0));
     };
-    let existing = context.keyspace.db(destination).peek(to, context.now_ms);
+    let existing = context.dataset.peek(destination, to, context.now_ms);
     let is_free = existing.is_none();
     if !is_free && !replace {
         return Ok(Reply::Int(0));
@@ -104,7 +104,7 @@ pub(super) fn move_<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         return Err(SAME_OBJECT_ERROR);
     }
     context.check_same_consistency_mode(destination)?;
-    let existing = context.keyspace.db(destination).peek(key, context.now_ms);
+    let existing = context.dataset.peek(destination, key, context.now_ms);
     if context.peek_entry(key).is_none() || existing.is_some() {
         return Ok(Reply::Int(0));
     }

@@ -1,27 +1,23 @@
 //! Finding keys: `KEYS`, `SCAN`, `RANDOMKEY`.
 //!
-//! `SCAN` visits the node's shards (partitions of its keys) one after another. Its cursor has only 52 bits, so that
-//! clients can store it in a double:
+//! A `SCAN` cursor is a position in the scan order, which all shards of all nodes share. The position is in bits 14 to
+//! 51, so that clients can store a cursor in a double. Cursor 0 starts and ends a scan, and one with any lower bit set
+//! restarts it (`shard_scan.rs`). A key that exists during the whole scan is returned exactly once.
 //!
-//! | bits | meaning |
-//! |---|---|
-//! | 14-51 | scan position within the shard |
-//! | 7-13 | shard index |
-//! | 0-6 | shard count minus 1 |
-//!
-//! Cursor 0 starts and ends a scan. A key that exists during the whole scan is returned exactly once, unless the shard
-//! count changes: a cursor issued for a different shard count restarts the scan.
-//!
-//! A scan of a whole partitioned cluster advances through all shards at once, so its cursor is that of a single shard.
+//! Each command has two forms. For a client, the shards search their own tables in parallel, and their replies are
+//! combined. For a script that may write, one call reads all shards, and the reply depends only on which keys exist.
+
+use bytes::{Buf, BufMut};
 
 use crate::base::glob;
+use crate::base::limits::SCAN_SHARD_KEYS_MIN;
 use crate::catalog::version;
-use crate::command::context::{Context, Rng};
+use crate::command::context::{Context, LocalShard, Rng};
 use crate::command::spec::Outcome;
 use crate::data::keyspace::{EntryRef, SCAN_POSITION_BITS};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::super::scan::NOVALUES_UNSUPPORTED_ERROR;
+use super::super::scan::{NOVALUES_UNSUPPORTED_ERROR, reply as page_reply};
 
 /// The default `COUNT` of `SCAN`.
 const DEFAULT_COUNT: usize = 10;
@@ -29,53 +25,34 @@ const DEFAULT_COUNT: usize = 10;
 /// The number of random keys that `RANDOMKEY` tries before it falls back to a linear search for an unexpired key.
 const RANDOM_PICKS_MAX: usize = 100;
 
-/// The position at which a scan resumes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Cursor {
-    /// The scan position in the shard's hash table.
-    position: u64,
-    shard: usize,
-}
+/// The number of consecutive keys among which the logical `RANDOMKEY` picks. With one, a key's chance would be
+/// proportional to the gap before it.
+const RANDOM_PAGE_KEYS: usize = 16;
 
-impl Cursor {
-    fn decode(cursor: u64, shards: usize) -> Cursor {
-        let shard = (cursor >> 7 & 127) as usize;
-        if (cursor & 127) as usize + 1 != shards || shard >= shards {
-            return Cursor {
-                position: 0,
-                shard: 0,
-            };
-        }
-        let position = cursor >> 14 << (64 - SCAN_POSITION_BITS);
-        Cursor { position, shard }
-    }
+/// The bits of a cursor below its scan position.
+const CURSOR_LOW_BITS: u32 = 14;
 
-    fn encode(self, shards: usize) -> u64 {
-        self.position >> (64 - SCAN_POSITION_BITS) << 14
-            | (self.shard as u64) << 7
-            | (shards as u64 - 1)
-    }
-}
-
-/// The shard, in `0..shards`, on which a `SCAN` cursor resumes.
-pub fn shard_for_cursor(cursor: u64, shards: usize) -> usize {
-    Cursor::decode(cursor, shards).shard
-}
-
-/// The scan position at which a scan of all shards at once resumes.
+/// The scan position at which a scan resumes.
 ///
 /// # Errors
 /// `cursor` is not a number.
 pub fn position_of_cursor(cursor: &[u8]) -> Result<u64, Error> {
-    Ok(Cursor::decode(parse_cursor(cursor)?, 1).position)
+    Ok(match parse_cursor(cursor)? {
+        cursor if cursor.trailing_zeros() < CURSOR_LOW_BITS => 0,
+        cursor => position_in(cursor),
+    })
+}
+
+pub(super) fn position_in(cursor: u64) -> u64 {
+    cursor >> CURSOR_LOW_BITS << (64 - SCAN_POSITION_BITS)
 }
 
 /// The inverse of [`position_of_cursor`].
 pub fn cursor_at(position: u64) -> u64 {
-    Cursor { position, shard: 0 }.encode(1)
+    position >> (64 - SCAN_POSITION_BITS) << CURSOR_LOW_BITS
 }
 
-fn parse_cursor(cursor: &[u8]) -> Result<u64, Error> {
+pub(super) fn parse_cursor(cursor: &[u8]) -> Result<u64, Error> {
     let number = str::from_utf8(cursor)
         .ok()
         .and_then(|text| text.parse().ok());
@@ -91,11 +68,17 @@ fn is_visible(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
 pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let pattern = glob::Pattern::new(args.get(1), false)?;
     let context = &*context;
+    let is_wanted = |entry: EntryRef<'_>| -> Result<bool, Error> {
+        Ok(is_visible(context, entry) && pattern.matches(entry.key())?)
+    };
+    let Some(local) = context.local_shard() else {
+        let keys = context.dataset.sorted_keys(context.db, is_wanted)?;
+        return Ok(Reply::Array(keys.into_iter().map(Reply::bulk).collect()));
+    };
     let mut found = Vec::new();
-    for entry in context.database().table().iter() {
-        let key = entry.key();
-        if is_visible(context, entry) && pattern.matches(key)? {
-            found.push(Reply::bulk(key));
+    for entry in local.database.table().iter() {
+        if is_wanted(entry)? {
+            found.push(Reply::bulk(entry.key()));
         }
     }
     Ok(Reply::Array(found))
@@ -103,7 +86,7 @@ pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 
 pub(in crate::command) struct ScanOptions<'a> {
     pattern: Option<glob::Pattern>,
-    pub count: usize,
+    count: usize,
     type_name: Option<&'a [u8]>,
 }
 
@@ -137,31 +120,46 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Visits about `count` entries from `position` on, and passes the unexpired keys that match the filters and
-    /// `is_wanted` to `found`. Returns the next position, or 0 at the end.
-    pub fn scan<'k>(
+    /// Visits about `count` of a shard's entries from `position` on, and passes the unexpired keys that match the
+    /// filters and `is_wanted` to `found`. Returns the next position, or 0 at the end.
+    pub(super) fn scan_shard<'k>(
         &self,
-        context: &'k Context<'_>,
+        (local, now_ms): (LocalShard<'k>, u64),
         position: u64,
         is_wanted: impl Fn(&[u8]) -> bool,
         mut found: impl FnMut(&'k [u8]),
     ) -> Result<u64, Error> {
         let mut failure = None;
-        let next = context
-            .database()
-            .table()
-            .scan(position, self.count, |entry| {
-                let key = entry.key();
-                if entry.is_expired(context.now_ms) || !is_wanted(key) || failure.is_some() {
-                    return;
-                }
-                match self.matches_filters(entry, key) {
-                    Ok(true) => found(key),
-                    Ok(false) => {}
-                    Err(error) => failure = Some(error),
-                }
-            });
+        let next = local.database.table().scan(position, self.count, |entry| {
+            let key = entry.key();
+            if entry.is_expired(now_ms) || !is_wanted(key) || failure.is_some() {
+                return;
+            }
+            match self.matches_filters(entry, key) {
+                Ok(true) => found(key),
+                Ok(false) => {}
+                Err(error) => failure = Some(error),
+            }
+        });
         failure.map_or(Ok(next), Err)
+    }
+
+    /// Scans a shard's share of a page. Returns its next cursor, and its keys for [`take_scanned_key`].
+    pub fn scan_part(
+        mut self,
+        (local, now_ms): (LocalShard<'_>, u64),
+        position: u64,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<(u64, Vec<u8>), Error> {
+        let share = self.count.div_ceil(local.shard_count);
+        self.count = share.max(self.count.min(SCAN_SHARD_KEYS_MIN));
+        let (table, mut keys) = (local.database.table(), Vec::new());
+        let next = self.scan_shard((local, now_ms), position, is_wanted, |key| {
+            keys.put_u64_le(cursor_at(table.hash(key).scan_position()));
+            keys.put_u32_le(key.len() as u32);
+            keys.put_slice(key);
+        })?;
+        Ok((cursor_at(next), keys))
     }
 
     fn matches_filters(&self, entry: EntryRef<'_>, key: &[u8]) -> Result<bool, Error> {
@@ -175,142 +173,119 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let cursor = parse_cursor(args.get(1))?;
-    let options = ScanOptions::parse(context, args)?;
-    let context = &*context;
-    let Cursor { position, shard } = Cursor::decode(cursor, context.shard_count);
-    // If the cursor names another shard, it was misrouted: scan this shard from the start.
-    let position = if shard == context.shard { position } else { 0 };
-    let mut found = Vec::new();
-    let is_owned = |key: &[u8]| !context.catalog.is_unowned_key(key);
-    let next = options.scan(context, position, is_owned, |key| {
-        found.push(Reply::bulk(key))
-    })?;
-    let next = match next {
-        0 if context.shard + 1 >= context.shard_count => 0,
-        0 => Cursor {
-            position: 0,
-            shard: context.shard + 1,
-        }
-        .encode(context.shard_count),
-        position => Cursor {
-            position,
-            shard: context.shard,
-        }
-        .encode(context.shard_count),
-    };
-    Ok(Reply::Array(vec![
-        Reply::bulk_owned(next.to_string()),
-        Reply::Array(found),
-    ]))
+/// Takes the first key off the result of [`ScanOptions::scan_part`]. It comes with the last cursor from which a scan
+/// still finds it.
+fn take_scanned_key<'k>(keys: &mut &'k [u8]) -> Option<(u64, &'k [u8])> {
+    let (cursor, length) = (keys.try_get_u64_le().ok()?, keys.try_get_u32_le().ok()?);
+    Some((cursor, keys.split_off(..length as usize)?))
 }
 
-/// A random entry of the selected database for which `is_wanted` is true.
+/// Merges the shards' results of [`ScanOptions::scan_part`]. Returns the lowest cursor that any shard has reached, or 0
+/// if all are at their end, and the keys before it. The next page finds the other keys again.
+pub fn merge_scan_parts<'k>(
+    parts: impl Iterator<Item = (u64, &'k [u8])> + Clone,
+) -> (u64, impl Iterator<Item = &'k [u8]>) {
+    let cursors = parts.clone().map(|(cursor, _)| cursor);
+    let next = cursors.filter(|cursor| *cursor != 0).min().unwrap_or(0);
+    let keys = parts
+        .flat_map(|(_, mut keys)| std::iter::from_fn(move || take_scanned_key(&mut keys)))
+        .filter(move |(cursor, _)| next == 0 || *cursor < next)
+        .map(|(_, key)| key);
+    (next, keys)
+}
+
+/// Builds the reply to `SCAN` from those of several shards.
+pub(in crate::command) fn combine_scan_parts(replies: &[Reply<'_>]) -> Reply<'static> {
+    let parts = replies.iter().map(|reply| match reply {
+        Reply::Array(pair) if let [Reply::Int(cursor), Reply::Bulk(keys)] = &pair[..] => {
+            (*cursor as u64, &keys[..])
+        }
+        _ => unreachable!("a shard's part of a scan is a cursor and its keys"),
+    });
+    let (next, keys) = merge_scan_parts(parts);
+    page_reply(next, keys.map(Reply::bulk_owned).collect())
+}
+
+pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let position = position_of_cursor(args.get(1))?;
+    let options = ScanOptions::parse(context, args)?;
+    let (context, mut found) = (&*context, Vec::new());
+    let is_owned = |key: &[u8]| !context.catalog.is_unowned_key(key);
+    let next = match context.local_shard() {
+        Some(local) if local.shard_count > 1 => {
+            let (cursor, keys) = options.scan_part((local, context.now_ms), position, is_owned)?;
+            let part = vec![Reply::Int(cursor as i64), Reply::bulk_owned(keys)];
+            return Ok(Reply::Array(part));
+        }
+        Some(local) => options.scan_shard((local, context.now_ms), position, is_owned, |key| {
+            found.push(Reply::bulk(key))
+        })?,
+        None => {
+            let page = context
+                .dataset
+                .scan_page(context.db, position, options.count);
+            for entry in page.entries {
+                if is_visible(context, entry) && options.matches_filters(entry, entry.key())? {
+                    found.push(Reply::bulk(entry.key()));
+                }
+            }
+            page.next_position
+        }
+    };
+    Ok(page_reply(cursor_at(next), found))
+}
+
+/// A random entry of a shard's selected database for which `is_wanted` is true.
 pub(in crate::command) fn random_entry<'k>(
-    context: &'k Context<'_>,
+    local: LocalShard<'k>,
     mut rng: Rng,
     is_wanted: impl Fn(&EntryRef<'_>) -> bool,
 ) -> Option<EntryRef<'k>> {
-    let table = context.database().table();
+    let table = local.database.table();
     (0..RANDOM_PICKS_MAX)
         .find_map(|_| table.random_entry(rng.next_u64()).filter(&is_wanted))
         .or_else(|| table.iter().find(&is_wanted))
 }
 
+/// Picks among the unexpired keys that follow a random scan position, continuing at the start after the last key.
+fn logical_random_key<'k>(context: &'k Context<'_>, mut rng: Rng) -> Option<&'k [u8]> {
+    let start = position_in(rng.next_u64());
+    let (mut position, mut has_wrapped, mut keys) = (start, false, Vec::new());
+    while keys.len() < RANDOM_PAGE_KEYS {
+        let dataset = &context.dataset;
+        let page = dataset.scan_page(context.db, position, RANDOM_PAGE_KEYS);
+        for entry in page.entries {
+            if is_visible(context, entry) && !keys.contains(&entry.key()) {
+                keys.push(entry.key());
+            }
+        }
+        position = page.next_position;
+        if has_wrapped && (position == 0 || position >= start) {
+            break;
+        }
+        has_wrapped |= position == 0;
+    }
+    keys.get(rng.below(keys.len())).copied()
+}
+
 pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let rng = context.fork_rng();
     let context = &*context;
-    let Some(entry) = random_entry(context, rng, |entry| is_visible(context, *entry)) else {
+    let Some(local) = context.local_shard() else {
+        return Ok(logical_random_key(context, rng).map_or(Reply::Null, Reply::bulk));
+    };
+    let Some(entry) = random_entry(local, rng, |entry| is_visible(context, *entry)) else {
         return Ok(Reply::Null);
     };
     let key = Reply::bulk(entry.key());
-    Ok(match context.shard_count {
+    Ok(match local.shard_count {
         1 => key,
         // Each shard returns one candidate, and one of those becomes the reply. The shard's key count is the weight of
         // its candidate in that choice.
-        _ => Reply::Array(vec![key, Reply::count(context.database().len())]),
+        _ => Reply::Array(vec![key, Reply::count(local.database.len())]),
     })
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::HashMap;
-
-    use super::*;
-    use crate::base::slot::{shard_of, slot_of};
-    use crate::command::golden::Fixture;
-
-    /// Runs one `SCAN` on the shard encoded in the cursor. Returns the next cursor and the keys.
-    fn scan_once(fixtures: &mut [Fixture], cursor: u64, count: usize) -> (u64, Vec<String>) {
-        let fixture = &mut fixtures[shard_for_cursor(cursor, fixtures.len())];
-        let reply = fixture.run_line(&format!("SCAN {cursor} COUNT {count}"));
-        let reply = String::from_utf8(reply).unwrap();
-        let mut bulks = reply
-            .split("\r\n")
-            .filter(|line| !line.starts_with(['*', '$']));
-        let next = bulks.next().unwrap().parse().unwrap();
-        let keys = bulks.filter(|line| !line.is_empty());
-        (next, keys.map(str::to_string).collect())
-    }
-
-    #[test]
-    fn scan_returns_unchanged_keys_exactly_once_while_other_keys_are_written() {
-        for (shards, count) in [(1, 10), (3, 1), (3, 100), (4, 1_000_000)] {
-            let mut fixtures: Vec<Fixture> = (0..shards).map(|_| Fixture::new()).collect();
-            for (shard, fixture) in fixtures.iter_mut().enumerate() {
-                (fixture.shard, fixture.shard_count) = (shard, shards);
-            }
-            let owner = |key: &str| shard_of(slot_of(key.as_bytes()), shards);
-            let run = |fixtures: &mut [Fixture], command: &str, key: String| {
-                fixtures[owner(&key)].run_line(&format!("{command} {key} v"));
-            };
-            (0..3000).for_each(|n| run(&mut fixtures, "SET", format!("stay:{n}")));
-            let mut seen: HashMap<String, usize> = HashMap::new();
-            let (mut cursor, mut calls) = (0, 0);
-            loop {
-                let (next, keys) = scan_once(&mut fixtures, cursor, count);
-                keys.into_iter()
-                    .for_each(|key| *seen.entry(key).or_default() += 1);
-                for n in 0..5 {
-                    run(&mut fixtures, "SET", format!("new:{calls}:{n}"));
-                    if calls > 500 {
-                        run(&mut fixtures, "DEL", format!("new:{}:{n}", calls - 500));
-                    }
-                }
-                cursor = next;
-                calls += 1;
-                if cursor == 0 {
-                    break;
-                }
-            }
-            for n in 0..3000 {
-                assert_eq!(
-                    seen.get(&format!("stay:{n}")),
-                    Some(&1),
-                    "key stay:{n} with {shards} shards"
-                );
-            }
-            assert!(calls >= shards && calls >= 3000 / count / 4);
-        }
-    }
-
-    #[test]
-    fn cursors_round_trip_within_52_bits() {
-        for shards in [1, 2, 5, 128] {
-            for shard in [0, shards - 1] {
-                for position in [1 << 26, 12345 << 26, u64::MAX << 26] {
-                    let cursor = Cursor { position, shard };
-                    let number = cursor.encode(shards);
-                    assert!(number > 0 && number < 1 << 52);
-                    assert_eq!(Cursor::decode(number, shards), cursor);
-                    assert_eq!(shard_for_cursor(number, shards), shard);
-                    // A different shard count restarts the scan.
-                    assert_eq!(shard_for_cursor(number, shards % 128 + 1), 0);
-                }
-            }
-        }
-        assert_eq!(shard_for_cursor(0, 4), 0);
-        assert_eq!(shard_for_cursor(u64::MAX, 4), 0);
-    }
-}
+#[path = "scan_tests.rs"]
+mod tests;

@@ -190,7 +190,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(scan::scan),
         keys: Keys::None,
-        route: Route::ReadAll(Combine::ShardInCursor),
+        route: Route::ReadAll(Combine::ScanPage),
         since: "2.8.0",
         complexity: "O(N) for N keys visited",
         summary: "Returns a batch of keys and the cursor for the next batch.",

@@ -115,12 +115,9 @@ fn version_2_stream_state_survives_serialization_copy_and_dump_and_counts_as_use
     let mut fixture = Fixture::new();
     run(&mut fixture, CREATE_PARTLY_READ_STREAM);
     let bytes = |fixture: &Fixture| {
-        fixture
-            .keyspace
-            .db(0)
-            .peek(b"s", 0)
-            .unwrap()
-            .allocated_bytes()
+        let database = fixture.keyspace.db(0);
+        let entry = database.peek(b"s", 0).unwrap();
+        database.inspector().allocated_bytes(entry)
     };
     let before = bytes(&fixture);
     run(&mut fixture, CREATE_V2_STATE);

@@ -60,7 +60,7 @@ impl<'e> EntryRef<'e> {
 
     /// The entry's address, in the form that [`Entry::from_address`] takes.
     #[inline]
-    pub fn address(self) -> u64 {
+    pub(in crate::data) fn address(self) -> u64 {
         self.0.expose_provenance().get() as u64
     }
 
@@ -182,7 +182,7 @@ impl<'e> EntryRef<'e> {
 
     /// The access clock, or `None` if the key was never accessed under an LRU or LFU policy.
     #[inline]
-    pub fn clock(self) -> Option<AccessClock> {
+    pub(in crate::data) fn clock(self) -> Option<AccessClock> {
         let shape = self.shape();
         // SAFETY: this is called only if the shape has a clock.
         let clock = || {
@@ -192,7 +192,7 @@ impl<'e> EntryRef<'e> {
     }
 
     /// The version, expiry and access clock.
-    pub fn meta(self) -> EntryMeta {
+    pub(in crate::data) fn meta(self) -> EntryMeta {
         EntryMeta {
             version: self.version(),
             expires_at_ms: self.expires_at_ms(),
@@ -265,13 +265,13 @@ impl<'e> EntryRef<'e> {
 
     /// The bytes allocated for key and value. O(1).
     #[inline]
-    pub fn allocated_bytes(self) -> usize {
+    pub(in crate::data) fn allocated_bytes(self) -> usize {
         self.shape().size() + self.heap_bytes()
     }
 
     /// The bytes that the value has allocated outside the entry. O(1).
     #[inline]
-    pub fn heap_bytes(self) -> usize {
+    pub(in crate::data) fn heap_bytes(self) -> usize {
         match self.shape().type_tag {
             INLINE_STRING | INTEGER => 0,
             _ => self.heap_value_bytes(),

@@ -13,11 +13,13 @@
 mod bucket;
 mod buckets;
 mod hash;
+mod page;
 mod segment;
 
 pub use bucket::OccupiedSlot;
 
 pub use hash::Hash64;
+pub use page::ScanPage;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;

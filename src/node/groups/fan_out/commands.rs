@@ -9,10 +9,8 @@ use crate::base::limits::{
 use crate::base::metrics::KeyspaceInfo;
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
-use crate::command::decode_queued_command;
-use crate::command::fan_out::{
-    COUNT_ID, FLUSH_ID, RANDOM_KEY_ID, SCAN_ID, take_key_counts, take_scanned_key,
-};
+use crate::command::fan_out::{COUNT_ID, FLUSH_ID, RANDOM_KEY_ID, SCAN_ID, take_key_counts};
+use crate::command::{decode_queued_command, merge_scan_parts};
 use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::{
     Args, Error, Protocol, Reply, encode, encode_array_header, encode_bulk, parse_int,
@@ -31,17 +29,12 @@ struct ScanStep {
 
 impl ScanStep {
     fn new(parts: Vec<Part>) -> ScanStep {
-        let cursors = shards(&parts).map(|(cursor, _)| cursor);
-        let next_cursor = cursors.filter(|cursor| *cursor != 0).min().unwrap_or(0);
+        let next_cursor = merge_scan_parts(shards(&parts)).0;
         ScanStep { parts, next_cursor }
     }
 
-    /// The keys before the next cursor. The next step finds the others again.
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        shards(&self.parts)
-            .flat_map(|(_, mut keys)| std::iter::from_fn(move || take_scanned_key(&mut keys)))
-            .filter(|(cursor, _)| self.next_cursor == 0 || *cursor < self.next_cursor)
-            .map(|(_, key)| key)
+        merge_scan_parts(shards(&self.parts)).1
     }
 
     fn encode_keys(&self, out: &mut Vec<u8>) {
@@ -50,7 +43,7 @@ impl ScanStep {
     }
 }
 
-fn shards(parts: &[Part]) -> impl Iterator<Item = (u64, &[u8])> {
+fn shards(parts: &[Part]) -> impl Iterator<Item = (u64, &[u8])> + Clone {
     let shards = parts.iter().flat_map(|part| &part.shards);
     shards.map(|(number, string)| (*number, &string[..]))
 }

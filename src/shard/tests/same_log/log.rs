@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::catalog::{CatalogChange, version};
+use crate::catalog::CatalogChange;
 use crate::command::mutation::{self, NO_SINGLE_SLOT, Trailer};
 use crate::command::session::WatchedKey;
 use crate::command::{
     CATALOG_CHANGE_ID, EXEC_ID, EXPIRE_ID, Flags, Group, KEY_VERSION_ID, Keys, Rng, Route, Spec,
-    by_id, encode_watched_keys, pops, resolve,
+    by_id, decode_queued_command, encode_renames, encode_watched_keys, may_run_scripts, pops,
+    resolve,
 };
 use crate::net::resp::{OwnedArgs, Protocol};
 use crate::shard::tests::generator::{reply_check_for, slot_for_log_header};
 use crate::shard::tests::{NOW_MS, Replies, ReplyCheck, TestHost};
 use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, REMOTE_ORIGIN_CORE, Shard};
 
-use super::requests::{self, CALL_SCRIPT, DATABASES, Words};
+use super::requests::{self, CALL_SCRIPT, DATABASES, NODE_LOCAL_COMMANDS, RENAMES, TAGS, Words};
 
 const ENTRY_INTERVAL_MS: u64 = 200;
 
@@ -35,7 +36,7 @@ pub struct RandomLog {
 }
 
 impl RandomLog {
-    pub fn new(seed: u64) -> RandomLog {
+    pub fn new(seed: u64, cluster_version: u16) -> RandomLog {
         let mut log = RandomLog {
             rng: Rng::new(seed),
             reference: Shard::new(0, 1, 1),
@@ -49,8 +50,12 @@ impl RandomLog {
             origin: BatchOrigin::default(),
         };
         let undeclared_keys = ["yes", "yes", "slot", "yes", "no"][seed as usize % 5];
-        let settings = [("script-undeclared-keys".into(), undeclared_keys.into())];
-        let change = CatalogChange::from_settings(&settings).with_version(version::NEWEST);
+        let policy = ["allkeys-lru", "allkeys-lfu"][seed as usize % 2];
+        let settings = [
+            ("script-undeclared-keys".into(), undeclared_keys.into()),
+            ("maxmemory-policy".into(), policy.into()),
+        ];
+        let change = CatalogChange::from_settings(&settings).with_version(cluster_version);
         log.push_internal(CATALOG_CHANGE_ID, 0, &[change.to_bytes()]);
         log.end_entry();
         // A large base keeps the later checkpoints incremental.
@@ -109,10 +114,15 @@ impl RandomLog {
             return self.random_command(db);
         }
         let words = requests::request(&mut self.rng, spec, now_ms);
-        if self.rng.below(5) > 0 {
+        let script_one_in = if NODE_LOCAL_COMMANDS.contains(&spec.name) {
+            2
+        } else {
+            5
+        };
+        if self.rng.below(script_one_in) > 0 {
             return encode(db, &words);
         }
-        let mut keys = Vec::new();
+        let mut keys = vec![format!("{}fold", TAGS[self.rng.below(TAGS.len())]).into_bytes()];
         spec.for_each_key(OwnedArgs::new(&words).args(), |at| {
             keys.push(words[at].clone())
         });
@@ -159,6 +169,10 @@ impl RandomLog {
         self.command_count += 1;
         let number = self.command_count;
         let spec = by_id(mutation::parse_header(&command).unwrap().id).unwrap();
+        if may_run_scripts(spec.id) {
+            let renames = encode_renames(RENAMES[self.rng.below(8).saturating_sub(5)]);
+            mutation::add_trailer(&mut command, 0, Trailer::Renames, &renames);
+        }
         if spec.flags.has(Flags::POP) {
             mutation::add_trailer(&mut command, 0, Trailer::PopId, &number.to_le_bytes());
             self.pop_ids.push(number);
@@ -199,6 +213,7 @@ impl RandomLog {
             snapshot_to_install: None,
         });
         self.entries.push(entry.clone());
+        self.reference.configure_access_tracking();
         self.reference.deliver(entry);
         self.reference
             .run(&mut TestHost::unlimited(&mut self.replies));
@@ -215,12 +230,14 @@ impl RandomLog {
         successful.map(|(_, (spec, _))| spec.name).collect()
     }
 
-    /// Compares a node's replies with the reference's, except those of reads that draw the node's own random numbers.
+    /// Compares a node's replies with the reference's, except those that show the node's own random numbers or layout.
     pub fn check_replies(&self, replies: &Replies, first_number: u64) {
         for (number, (spec, command)) in self.commands.range(first_number..) {
             let (expected, actual) = (&self.replies.0[number].1, &replies.0[number].1);
             assert!(
-                expected == actual || reply_check_for(spec) != ReplyCheck::SameBytes,
+                expected == actual
+                    || reply_check_for(spec) != ReplyCheck::SameBytes
+                    || shows_layout(command),
                 "the replies differ: {:.300} instead of {:.300}, for {} {:.900}",
                 actual.escape_ascii().to_string(),
                 expected.escape_ascii().to_string(),
@@ -231,7 +248,17 @@ impl RandomLog {
     }
 }
 
-fn encode(db: u8, words: &Words) -> Vec<u8> {
+/// Whether a command passes a node-local reply to its client, itself or in a transaction.
+fn shows_layout(command: &[u8]) -> bool {
+    let mut spans = Vec::new();
+    let (spec, _, args) = decode_queued_command(command, &mut spans).unwrap();
+    NODE_LOCAL_COMMANDS.contains(&spec.name)
+        || spec.id == EXEC_ID && args.iter_from(2).any(shows_layout)
+        // The script's `DEL` may be a renamed `KEYS`.
+        || spec.name.ends_with("_ro") && spec.group == Group::Scripting
+}
+
+pub fn encode(db: u8, words: &Words) -> Vec<u8> {
     let (args, mut bytes) = (OwnedArgs::new(words), Vec::new());
     let spec = resolve(args.args()).unwrap();
     let slot = match spec.group == Group::Scripting && !matches!(spec.keys, Keys::None) {

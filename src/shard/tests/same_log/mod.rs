@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::sync::block_on;
+use crate::catalog::version;
 use crate::data::keyspace::{LoanBug, PLANTED_LOAN_BUG};
 use crate::shard::{DeliveredBatch, Delivery, Shard};
 use crate::storage::checkpoint::{CheckpointPosition, Store};
@@ -122,7 +123,10 @@ fn load_node(store: &Store, seed: u64, shards: usize) -> Node {
 }
 
 fn run_seed(seed: u64, shards: usize) {
-    let mut log = RandomLog::new(seed);
+    run_log(RandomLog::new(seed, version::NEWEST), seed, shards);
+}
+
+fn run_log(mut log: RandomLog, seed: u64, shards: usize) {
     let mut checkpoints = Vec::new();
     for _ in 0..=CHECKPOINTS {
         (0..ENTRIES_PER_CHECKPOINT).for_each(|_| log.add_entry());
@@ -186,7 +190,7 @@ fn one_log_gives_one_state_in_a_long_run() {
 fn every_drawn_command_succeeds_in_some_log() {
     let mut missing = BTreeSet::from_iter(requests::COMMANDS.iter().map(|spec| spec.name));
     for seed in 0..40 {
-        let mut log = RandomLog::new(seed);
+        let mut log = RandomLog::new(seed, version::NEWEST);
         (0..CHECKPOINTS * ENTRIES_PER_CHECKPOINT).for_each(|_| log.add_entry());
         missing = &missing - &log.successful_commands();
     }
@@ -214,4 +218,11 @@ fn waiting_only_for_lent_keys_is_detected() {
 #[should_panic(expected = "failed its verification")]
 fn recording_a_repeated_key_as_removed_is_detected() {
     run_with_bug(LoanBug::RemoveRepeatedKeys);
+}
+
+/// Scripts of that version see the node's layout.
+#[test]
+#[should_panic(expected = " differ")]
+fn the_divergence_of_cluster_version_3_is_detected() {
+    (0..15).for_each(|seed| run_log(RandomLog::new(seed, version::THIRD), seed, 3));
 }

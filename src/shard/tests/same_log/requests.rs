@@ -14,8 +14,8 @@ pub type Words = Vec<Vec<u8>>;
 pub const TAGS: [&str; 4] = ["{a}", "{b}", "{x}", "{y}"];
 pub const DATABASES: usize = 2;
 
-/// Commands whose replies show a node's table layout, allocations or access clocks.
-const NODE_LOCAL_COMMANDS: [&str; 7] = [
+/// Commands whose replies to a client show a node's table layout, allocations or access clocks.
+pub const NODE_LOCAL_COMMANDS: [&str; 7] = [
     "keys",
     "scan",
     "randomkey",
@@ -25,8 +25,16 @@ const NODE_LOCAL_COMMANDS: [&str; 7] = [
     "object|idletime",
 ];
 
-/// Runs the command in its arguments.
-pub const CALL_SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
+/// Runs the command in its arguments, and folds the reply into its first key.
+pub const CALL_SCRIPT: &str = "local reply = redis.pcall(unpack(ARGV)) \
+    redis.call('SET', KEYS[1], redis.sha1hex(cmsgpack.pack(redis.call('GET', KEYS[1]), reply))) return reply";
+
+/// The `rename-command` lines of the nodes that accept scripts. None of them is the test process's.
+pub const RENAMES: [&[(&str, &str)]; 3] = [
+    &[],
+    &[("keys", ""), ("append", "add")],
+    &[("del", ""), ("keys", "del")],
+];
 
 const SCRIPTS: [&str; 4] = [
     "return redis.call('MGET', unpack(KEYS))",
@@ -46,7 +54,7 @@ pub static COMMANDS: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
         subcommands => subcommands,
     });
     all.filter(|spec| spec.route != Route::Session && !is_replicaof_command(spec))
-        .filter(|spec| spec.name != "pfselftest" && !NODE_LOCAL_COMMANDS.contains(&spec.name))
+        .filter(|spec| spec.name != "pfselftest")
         .collect()
 });
 
