@@ -39,6 +39,11 @@ pub trait Host: Listener {
     /// Forwards a local client's command that did not run, because its slot is locked or another Raft group serves it.
     fn forward_misrouted(&mut self, _forward: ForwardedCommand) {}
 
+    /// Runs a direct read in log order instead.
+    fn resubmit_read(&mut self, _caller: Caller, _command: &[u8]) {
+        unreachable!("this host sends no direct reads of expiring keys");
+    }
+
     /// Takes over a blocking command that this shard cannot run.
     fn hand_back_wait(&mut self, _wait: RemoteWait) {}
 

@@ -15,8 +15,8 @@
 //! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the
 //!   command. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
 //! - While a slot is lent, only its borrower runs commands on it; all others, and reads, wait. A read that bypasses the
-//!   log also waits for commands that run as subrequests (`router.rs`). So a cross-shard command is atomic for every
-//!   reader.
+//!   log also waits for the writes that other shards may have overtaken (`router.rs`). So a cross-shard command is atomic
+//!   for every reader, and writes become visible in log order.
 //! - While another node's checkpoint is being installed, all work waits until every shard has loaded its part. No
 //!   client sees the new state of one shard and then the old state of another.
 //! - This module does not depend on Raft or sockets.

@@ -1,7 +1,11 @@
 //! Direct reads, which bypass the log. Such a read waits until the shard has passed its *fence*: the id of the last
-//! *delivery* (a committed entry, or ordered reads) that must be applied first, so that multi-shard commands appear
-//! atomic (`router.rs`). A read also waits while any of its slots is *lent* to another shard for a cross-shard
-//! command.
+//! *delivery* (a committed entry, or ordered reads) that must be applied first, so that writes appear in log order
+//! (`router.rs`). A read also waits while any of its slots is *lent* to another shard for a cross-shard command. It goes
+//! through the log's order after all if it meets an expired key that a write in flight could renew.
+
+use crate::command::{KeyScope, Spec, for_each_db_key, mutation, observes_expiry};
+use crate::data::keyspace::Database;
+use crate::net::resp::Args;
 
 use super::delivery::Caller;
 use super::execute::{Command, Host};
@@ -71,6 +75,50 @@ impl Shard {
         }
     }
 
+    /// Whether a read at `now_ms` might find a key or field expired that an entry in flight will find alive.
+    #[inline]
+    pub fn may_see_tentative_expiry(
+        &self,
+        spec: &Spec,
+        db: u8,
+        args: Args<'_>,
+        now_ms: u64,
+    ) -> bool {
+        let database = self.keyspace.db(db.into());
+        if spec.is_single_key() {
+            return database.has_expiries()
+                && now_ms > self.applied_ms
+                && database.has_expired_since(args.get(1), self.applied_ms, now_ms);
+        }
+        now_ms > self.applied_ms && self.may_any_key_have_expired(spec, db, args, now_ms)
+    }
+
+    fn may_any_key_have_expired(&self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> bool {
+        if !observes_expiry(spec) || !self.keyspace.databases().any(Database::has_expiries) {
+            return false;
+        }
+        let mut has_expired = false;
+        let scope = for_each_db_key(&self.catalog, spec, db, args, &mut |db, key| {
+            let database = self.keyspace.db(db.into());
+            has_expired |= database.has_expired_since(key, self.applied_ms, now_ms);
+        });
+        has_expired || scope > KeyScope::Named
+    }
+
+    /// [`Shard::may_see_tentative_expiry`] for an encoded read.
+    #[inline]
+    fn must_read_in_log_order(&mut self, read: &Command<'_>) -> bool {
+        let db = read.header.db;
+        if read.spec.is_single_key() && !self.keyspace.db(db.into()).has_expiries() {
+            return false;
+        }
+        let mut spans = std::mem::take(&mut self.spans);
+        let is_tentative = mutation::parse_args(read.bytes, read.header, &mut spans)
+            .is_some_and(|args| self.may_see_tentative_expiry(read.spec, db, args, read.now_ms));
+        self.spans = spans;
+        is_tentative
+    }
+
     /// Runs the reads whose fence the shard has passed.
     #[inline]
     pub(super) fn run_fenced_reads(&mut self, host: &mut impl Host) {
@@ -137,6 +185,9 @@ impl Shard {
                 },
                 host,
             );
+        }
+        if self.must_read_in_log_order(&command) {
+            return host.resubmit_read(caller, &bytes[..header.length]);
         }
         self.execute(&command, &mut [], host);
     }

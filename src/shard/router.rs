@@ -1,11 +1,10 @@
-//! Decides which shards get a delivery (a committed entry, or ordered reads), and keeps multi-shard commands atomic for
+//! Decides which shards get a delivery (a committed entry, or ordered reads), and keeps the log's order visible to
 //! *direct reads*, which bypass the log.
 //!
-//! Each shard runs its subrequest of a multi-shard command at its own pace, and locks nothing. A direct read could
-//! therefore see a partly applied `MSET`, or see writes in a different order than an `MGET` did. So before any shard
-//! gets a delivery with subrequests, each shard's *fence* is set to the id of the last delivery that has work for it. A
-//! direct read waits until its shard has finished that delivery. The whole log up to the multi-shard command thus takes
-//! effect at one instant.
+//! Each shard runs its commands at its own pace, and locks nothing. A direct read could therefore see a write on a fast
+//! shard and then miss an earlier one on a slow shard, or see a partly applied `MSET`. So before a shard gets a
+//! delivery, every other shard's *fence* is set to the id of the last delivery that has work for it. A direct read waits
+//! until its shard has finished that delivery. Whoever has seen a write thus sees the whole log before it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,7 +35,7 @@ impl Fences {
 pub struct Router {
     shards: usize,
     fences: Fences,
-    /// For each shard, the id of the last delivery with work for it.
+    /// For each shard, the id of the last delivery that has work for it, and writes or subrequests.
     last_delivery: Vec<u64>,
     /// Shards whose fence is older than their `last_delivery`.
     shards_with_stale_fence: ShardSet,
@@ -63,25 +62,55 @@ impl Router {
             || delivery.digest.is_some()
             || delivery.snapshot_to_install.is_some();
         let mut involved = if is_for_all { all } else { ShardSet::default() };
-        let (mut origins, mut has_subrequests) = (ShardSet::default(), false);
+        let (mut origins, mut needs_fences) = (ShardSet::default(), false);
         for batch in &delivery.batches {
             let plan = batch.plan(&delivery.payload, routing);
             involved.extend(plan.involved_shards);
-            has_subrequests |= !plan.subrequest_shards.is_empty();
+            needs_fences |= plan.write_count > 0 || !plan.subrequest_shards.is_empty();
             if batch.local.is_some() {
                 origins.insert(plan.collector);
             }
         }
-        for shard in involved.iter() {
-            self.last_delivery[shard] = delivery.id;
-        }
-        self.shards_with_stale_fence.extend(involved);
-        if has_subrequests {
-            for shard in std::mem::take(&mut self.shards_with_stale_fence).iter() {
-                self.fences.0[shard].store(self.last_delivery[shard], Ordering::SeqCst);
-            }
+        if needs_fences {
+            self.raise_fences(delivery.id, involved);
         }
         involved.extend(origins);
         involved
+    }
+
+    fn raise_fences(&mut self, delivery_id: u64, involved: ShardSet) {
+        for shard in involved.iter() {
+            self.last_delivery[shard] = delivery_id;
+        }
+        let mut stale = std::mem::take(&mut self.shards_with_stale_fence);
+        stale.extend(involved);
+        // While only one shard has work, no other can be ahead of it, so its reads need not wait.
+        let only_shard = involved.iter().next().filter(|_| involved.len() == 1);
+        for shard in stale.iter() {
+            match Some(shard) == only_shard {
+                true => self.shards_with_stale_fence.insert(shard),
+                false => self.fences.0[shard].store(self.last_delivery[shard], Ordering::SeqCst),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_is_fenced_once_another_may_overtake_it() {
+        let mut router = Router::new(3, Fences::new(3));
+        let mut fences_after = |id, shards: &[usize]| {
+            let mut involved = ShardSet::default();
+            shards.iter().for_each(|shard| involved.insert(*shard));
+            router.raise_fences(id, involved);
+            [0, 1, 2].map(|shard| router.fences.get(shard))
+        };
+        assert_eq!(fences_after(1, &[0]), [0, 0, 0]);
+        assert_eq!(fences_after(2, &[0]), [0, 0, 0]);
+        assert_eq!(fences_after(3, &[1]), [2, 0, 0]);
+        assert_eq!(fences_after(4, &[0, 2]), [4, 3, 4]);
     }
 }

@@ -57,6 +57,8 @@ pub struct Shard {
     pub(super) cursor: DeliveryCursor,
     /// The log index up to which this shard has applied all entries.
     pub(super) applied_index: u64,
+    /// The stamp of the last entry that this shard has run. Entries in flight have later ones.
+    pub(super) applied_ms: u64,
     /// The command that blocks the whole shard: another shard has borrowed the entire keyspace to run it, or it runs on
     /// every shard.
     pub(super) suspended_by: Option<LoanId>,
@@ -164,6 +166,7 @@ impl Shard {
             deliveries: VecDeque::new(),
             cursor: DeliveryCursor::default(),
             applied_index: 0,
+            applied_ms: 0,
             suspended_by: None,
             loans: HashMap::default(),
             gathered_keyspaces: None,
@@ -299,6 +302,9 @@ impl Shard {
         if let Some(delivery) = self.deliveries.pop_front() {
             self.advance_applied(delivery.index);
             self.finished_delivery_id = delivery.id;
+            if !delivery.payload.is_empty() {
+                self.applied_ms = delivery.now_ms;
+            }
         }
         self.cursor = DeliveryCursor::default();
     }

@@ -141,6 +141,21 @@ impl Database {
         found.filter(|entry| !entry.is_expired(now_ms))
     }
 
+    /// Whether any key or hash field has an expiry.
+    #[inline]
+    pub fn has_expiries(&self) -> bool {
+        self.volatile_keys + self.volatile_hashes > 0
+    }
+
+    /// Whether `key` was alive at `then_ms`, and it or one of its fields has expired by `now_ms`. O(1).
+    #[inline]
+    pub fn has_expired_since(&self, key: &[u8], then_ms: u64, now_ms: u64) -> bool {
+        self.peek(key, then_ms).is_some_and(|entry| {
+            let field_ms = || entry.read::<Hash>()?.next_expiry_ms();
+            entry.is_expired(now_ms) || field_ms().is_some_and(|at_ms| at_ms <= now_ms)
+        })
+    }
+
     /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Keys keep their existing LRU or LFU clocks.
     /// O(1).
     pub fn set_access_tracking(&mut self, tracking: AccessTracking) {

@@ -25,6 +25,7 @@ mod moved_members;
 mod presence;
 pub mod probe;
 pub mod raft_reply;
+mod read_index;
 pub mod referral;
 mod removal;
 pub mod reply;

@@ -7,9 +7,7 @@
 //! - `ForwardWrites` (1): a follower passes its clients' writes to the leader. The request has the term (u64); flags
 //!   (u8: 1 if the writes must be synced to disk, 2 if every voter must have synced them); then the batches of writes,
 //!   encoded like a log entry's payload. The response is empty.
-//! - `ReadIndex` (2): the term and id of the caller's leader (u64 each), if it knows one; then the byte 1 to request
-//!   the leader's time. Older versions omit either field. The response has the read index (u64) and, if requested, the
-//!   leader's Unix time in ms (u64).
+//! - `ReadIndex` (2): see `read_index.rs`.
 //! - `KeyspaceDigests` (6): the leader collects digests (checksums of a range of the keys) to detect diverging
 //!   replicas. The request has the digest format version (u8), the last log index at which all digests agreed (u64),
 //!   and the description of a mismatch, if any. The response has the digest format version, then for each digest its
@@ -48,7 +46,6 @@ use futures::future::{LocalBoxFuture, join_all};
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
-use crate::base::error::Unavailable;
 use crate::base::limits::SCRIPT_KILL_TIMEOUT_MS;
 use crate::catalog::version;
 use crate::command::lua;
@@ -63,11 +60,10 @@ use crate::node::order::forwarded::{
 use crate::node::order::proxy::ProxyCall;
 use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
-use crate::node::raft_status::RaftRole;
 use crate::node::script_watch::{KillOutcome, ScriptWatch};
 use crate::raft::response::{ERROR, OK, unsupported};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
-use crate::raft::{CurrentVote, Group, Member, MemberState, PeerCall, Transport};
+use crate::raft::{Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::{self, net};
 
 use super::access_reports::AccessReports;
@@ -77,15 +73,12 @@ use super::digests::{self, DigestChecker, PeerDigests};
 use super::info_requests::InfoRequests;
 use super::settle::SentCall;
 
-const NOT_LEADER: u8 = STATUS_REFUSED;
+pub(super) const NOT_LEADER: u8 = STATUS_REFUSED;
 const VOTER_UNREACHABLE: u8 = 4;
 
 /// Flags of a `ForwardWrites` request: the writes must be synced to disk; every voter must have synced them.
 const FLAG_SYNC: u8 = 1;
 const FLAG_ALL_VOTERS: u8 = 2;
-
-/// Flag of a read index request: the response should include the leader's time.
-const FLAG_WITH_TIME: u8 = 1;
 
 /// Responses to `IsBusyWithScript`.
 const RUNS_SCRIPT: u8 = 1;
@@ -141,13 +134,7 @@ impl Rpc {
             });
         }
         if let Some(round) = self.sequencer.start_read_round() {
-            let rpc = self.clone();
-            rt::spawn(async move {
-                let index = rpc.read_index();
-                #[cfg(feature = "sim")]
-                let index = crate::raft::probe::observe_read_index(rpc.group.status().term, index);
-                rpc.sequencer.on_read_round_done(round, index.await);
-            });
+            rt::spawn(self.clone().run_read_round(round));
         }
     }
 
@@ -371,94 +358,6 @@ impl Rpc {
         })
     }
 
-    /// Returns an index that must be applied locally before the reads received so far may run, or `None` if no leader
-    /// confirms one.
-    pub async fn read_index(&self) -> Option<u64> {
-        #[cfg(feature = "sim")]
-        if rt::sim::has_bug(rt::sim::Bug::SkipReadIndex) {
-            return Some(self.group.applied_index().unwrap_or(0));
-        }
-        #[cfg(feature = "sim")]
-        if rt::sim::has_bug(rt::sim::Bug::NoReadsAfterElection) && self.group.state().term > 1 {
-            return None;
-        }
-        let raft_status = self.group.status();
-        if raft_status.is_leader {
-            return self.leader_read_index(None).await.ok();
-        }
-        let leader = self.group.address_of(raft_status.leader?)?;
-        let mut request = BytesMut::from(&[PeerCall::ReadIndex as u8][..]);
-        if let Some(vote) = self.group.current_vote() {
-            request.put_u64_le(vote.term);
-            request.put_u64_le(vote.leader);
-        }
-        request.put_u8(FLAG_WITH_TIME);
-        let sent = Instant::now();
-        let response = self.transport.call(&leader, request.freeze()).await.ok()?;
-        let mut response = parse_ok(&response)?;
-        let index = response.try_get_u64_le().ok()?;
-        // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
-        if let Ok(leader_ms) = response.try_get_u64_le()
-            && self.group.status().term == raft_status.term
-        {
-            self.sequencer
-                .observe_leader_time(leader_ms, sent.elapsed());
-        }
-        Some(index)
-    }
-
-    /// Keeps an idle follower's view of the leader's clock current. Called about ten times a second.
-    pub fn poll_leader_clock(self: &Rc<Self>) {
-        let role = self.sequencer.raft_status().0.role;
-        let is_follower = matches!(role, RaftRole::Follower { .. }) && !self.group.is_witness();
-        if is_follower
-            && self
-                .sequencer
-                .start_clock_poll_if_due(clock::monotonic_ms())
-        {
-            let rpc = self.clone();
-            rt::spawn(async move {
-                rpc.read_index().await;
-            });
-        }
-    }
-
-    pub async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
-        let caller_vote = decode_vote(&request[1..]).map(|caller_vote| (from, caller_vote));
-        let index = self.leader_read_index(caller_vote).await.ok();
-        // Reject a node that a split has moved to a new Raft group, even if it does not know that yet: it would use
-        // this index as a position in its new group's log.
-        let Some(index) = index.filter(|_| self.group.replicates_to(from)) else {
-            return Bytes::from_static(&[NOT_LEADER]);
-        };
-        let mut response = BytesMut::with_capacity(17);
-        response.put_u8(OK);
-        response.put_u64_le(index);
-        if request[1..].as_chunks::<8>().1 == [FLAG_WITH_TIME] {
-            response.put_u64_le(clock::now_ms());
-        }
-        response.freeze()
-    }
-
-    /// Lets the followers elect a successor without waiting for the lease, unless this node serves reads from it.
-    pub fn update_lease_waiver(&self) {
-        let is_supported = self.transport.cluster_version() >= version::THIRD;
-        self.group
-            .set_waives_lease(is_supported && !self.reads_by_lease.get());
-    }
-
-    async fn leader_read_index(
-        &self,
-        caller_vote: Option<(u64, CurrentVote)>,
-    ) -> Result<u64, Unavailable> {
-        if self.reads_by_lease.get()
-            && let Ok(index) = self.group.lease_read_index().await
-        {
-            return Ok(index);
-        }
-        self.group.read_index_for_member(caller_vote).await
-    }
-
     /// Asks the other members for their digests and compares them with this node's.
     pub async fn compare_digests(self: Rc<Self>) {
         let request = self.digests.encode_request();
@@ -593,14 +492,6 @@ impl Rpc {
 }
 
 /// Decodes the caller's current vote: its term and leader.
-fn decode_vote(bytes: &[u8]) -> Option<CurrentVote> {
-    let (term, leader) = bytes.split_first_chunk::<8>()?;
-    Some(CurrentVote {
-        term: u64::from_le_bytes(*term),
-        leader: u64::from_le_bytes(*leader.first_chunk()?),
-    })
-}
-
 /// The response of a node that is not the leader, with the leader's address if known.
 pub fn not_leader(address: Option<&str>) -> Bytes {
     let mut response = BytesMut::new();

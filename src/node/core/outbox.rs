@@ -26,6 +26,7 @@ use crate::features::tracking::{self, ClientRef, Tracking};
 use crate::net::resp::{Args, CommandCost, Error, Reply, encode_bulk, request_bytes_bound};
 use crate::node::cluster::digests::DigestSample;
 use crate::node::groups::events::EventKind;
+use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
 use crate::rt::mesh::{Mesh, Outbox};
@@ -478,6 +479,11 @@ impl<C: Clients> Host for ShardHost<'_, C> {
 
     fn forward_misrouted(&mut self, forward: ForwardedCommand) {
         self.outbox.routing.forwards.push(forward);
+    }
+
+    fn resubmit_read(&mut self, caller: Caller, command: &[u8]) {
+        let submit = Message::Submit(Submission::of_direct_read(caller, command).into());
+        self.outbox.send(self.outbox.layout.raft_core, submit);
     }
 
     fn hand_back_wait(&mut self, wait: RemoteWait) {

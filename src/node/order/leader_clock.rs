@@ -1,8 +1,8 @@
 //! A follower's estimate of the leader's wall clock.
 //!
 //! Writes set and check expiry by the leader's clock, so a read has to use it too. Each ReadIndex response carries the
-//! leader's time, and the follower extrapolates from it with its own monotonic clock. That estimate is never ahead of
-//! the leader, and never behind the time of a write that completed before the read began.
+//! leader's time, at which the reads of that round run (`renewals.rs`). For reads that may be stale, the follower
+//! extrapolates from it with its own monotonic clock. That estimate is never ahead of the leader.
 
 use std::time::{Duration, Instant};
 
@@ -66,6 +66,10 @@ impl Sequencer {
         let mut leader_clock = self.leader_clock();
         leader_clock.observe_leader_time(leader_ms, clock::now_ms(), round_trip);
         leader_clock.last_poll_ms = clock::monotonic_ms();
+    }
+
+    pub fn estimated_leader_ms(&self) -> u64 {
+        self.leader_clock().now_ms()
     }
 
     /// Whether to ask the leader for its time, because no ReadIndex response has carried it recently. If so, records

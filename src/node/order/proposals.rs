@@ -1,15 +1,20 @@
 //! The Raft log entries that this node has proposed, and when it may propose the next one. A *tag* is the local number
 //! that identifies a proposal until it commits or fails.
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use futures::channel::oneshot;
+
 use crate::base::limits::{ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 
+use super::batching::BuiltEntry;
 use super::forwarded::ForwardResponder;
 use super::group_commit::GroupCommit;
+use super::renewals::{Renewals, SlotFilter};
 
 /// How soon to check again whether the Raft group has appended the previous entry.
 const APPEND_POLL_INTERVAL: Duration = Duration::from_micros(100);
@@ -19,6 +24,9 @@ pub struct Proposal {
     tag: u64,
     pub term: u64,
     pub responders: Vec<Rc<ForwardResponder>>,
+    pub renewals: Renewals,
+    /// The followers' requests for a read index that wait for this entry to commit.
+    pub read_waiters: Vec<oneshot::Sender<()>>,
 }
 
 #[derive(Default)]
@@ -87,13 +95,7 @@ impl Proposals {
     }
 
     /// Records that the entry with [`Proposals::next_tag`] is about to be proposed.
-    pub fn start(
-        &mut self,
-        group: &impl Proposer,
-        status: RaftStatus,
-        sync: bool,
-        responders: Vec<Rc<ForwardResponder>>,
-    ) {
+    pub fn start(&mut self, group: &impl Proposer, status: RaftStatus, entry: BuiltEntry) {
         if self.next_pipelined_proposal_time(status.role).is_some() {
             self.last_index_at_proposal = group.last_index();
         } else {
@@ -106,13 +108,39 @@ impl Proposals {
         self.next_tag += 1;
         self.is_local_write_done = false;
         if status.role != RaftRole::Standalone {
-            self.group_commit.on_proposed(tag, sync, Instant::now());
+            self.group_commit
+                .on_proposed(tag, entry.sync, Instant::now());
         }
         self.in_flight.push_back(Proposal {
             tag,
             term: status.term,
-            responders,
+            responders: entry.responders,
+            renewals: Renewals::new(entry.payload),
+            read_waiters: Vec::new(),
         });
+    }
+
+    /// The stamp of the oldest entry in flight that the encoded `reads` must wait for, if they run at `read_ms`.
+    pub fn oldest_conflict_ms(&self, reads: &[u8], read_ms: u64) -> Option<u64> {
+        let cached = OnceCell::new();
+        let slots = || cached.get_or_init(|| SlotFilter::of_reads(reads));
+        let mut entries = self.in_flight.iter().map(|proposal| &proposal.renewals);
+        let oldest = entries.find(|entry| entry.conflict_with(read_ms, slots))?;
+        Some(oldest.time_ms())
+    }
+
+    /// If reads of `slots` at `read_ms` must wait, returns a signal for the commit of the last entry that they wait for.
+    /// It is cancelled if that entry fails.
+    pub fn subscribe_to_conflicts(
+        &mut self,
+        slots: &SlotFilter,
+        read_ms: u64,
+    ) -> Option<oneshot::Receiver<()>> {
+        let mut proposals = self.in_flight.iter_mut();
+        let last = proposals.rfind(|one| one.renewals.conflict_with(read_ms, || slots))?;
+        let (sender, receiver) = oneshot::channel();
+        last.read_waiters.push(sender);
+        Some(receiver)
     }
 
     /// Records that a write to the local log has completed. Returns whether that allows another entry to be proposed.

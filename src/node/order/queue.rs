@@ -11,10 +11,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::base::clock;
 use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
+use super::read_index::ReadIndex;
+use super::renewals::SlotFilter;
 use super::sender::connection;
 use super::submission::Submission;
 
@@ -27,6 +30,8 @@ pub struct Batch {
     pub origin: Arc<BatchOrigin>,
     /// When the batch was submitted.
     pub submitted_ms: u64,
+    /// The same in Unix ms. On a leader, it is the read time (`renewals.rs`) of a read-only batch.
+    submitted_unix_ms: u64,
     /// Time spent waiting for long scripts, which does not count towards the timeout.
     pub script_wait_ms: u64,
     /// Time spent waiting while this node saw no quorum.
@@ -61,7 +66,7 @@ pub enum BatchState {
     /// The batch has only reads. Holds its ReadIndex round once that has started, and the read index once it is known.
     ReadOnly {
         round: Option<u64>,
-        index: Option<u64>,
+        index: Option<ReadIndex>,
     },
 }
 
@@ -105,6 +110,7 @@ impl Batch {
             data: BatchData::OwnedBuffer(submission.commands),
             origin: Arc::new(submission.local),
             submitted_ms: now_ms,
+            submitted_unix_ms: clock::now_ms(),
             script_wait_ms: 0,
             no_quorum_ms: 0,
             outage_ms: 0,
@@ -486,25 +492,61 @@ impl BatchQueue {
         found
     }
 
-    /// Pops the front batch if it is read-only and may run at log index `applied`.
-    pub fn pop_runnable_reads(
-        &mut self,
-        is_standalone: bool,
-        applied: u64,
-    ) -> Option<Arc<BatchOrigin>> {
+    /// If the front batch is read-only and may run at log index `applied`, returns it with its read time.
+    pub fn runnable_reads(&self, is_standalone: bool, applied: u64) -> Option<(&Batch, u64)> {
         let front = self.batches.front()?;
         let BatchState::ReadOnly { round, index } = front.state else {
             return None;
         };
-        if !is_standalone {
-            index.filter(|index| *index <= applied)?;
-            // Batches and rounds are numbered by the same counter.
-            assert!(
-                round > Some(front.number.max(self.reads_restarted_at)),
-                "a read index must be requested after its reads arrive, and after reads are restarted"
-            );
+        if is_standalone {
+            return Some((front, front.submitted_unix_ms));
         }
+        let read = index.filter(|read| read.index <= applied)?;
+        // Batches and rounds are numbered by the same counter.
+        assert!(
+            round > Some(front.number.max(self.reads_restarted_at)),
+            "a read index must be requested after its reads arrive, and after reads are restarted"
+        );
+        match read.leader_ms {
+            None => Some((front, front.submitted_unix_ms)),
+            // That write may have an earlier stamp than `leader_ms`, so the reads run with it, at its time.
+            Some(_) if self.is_followed_by_sent_write(front) => None,
+            Some(leader_ms) => Some((front, leader_ms)),
+        }
+    }
+
+    /// Whether a connection with a read in `reads` has a later write that was sent to the leader.
+    fn is_followed_by_sent_write(&self, reads: &Batch) -> bool {
+        let is_candidate =
+            |batch: &&Batch| batch.origin.core == reads.origin.core && !batch.is_unsent();
+        let mut sent = self.batches.iter().filter(is_candidate).peekable();
+        if sent.peek().is_none() {
+            return false;
+        }
+        let readers: foldhash::HashSet<_> = reads.origin.callers.iter().map(connection).collect();
+        sent.flat_map(|batch| &batch.origin.callers)
+            .any(|caller| !caller.is_read && readers.contains(&connection(caller)))
+    }
+
+    /// Pops the batch that [`BatchQueue::runnable_reads`] has returned.
+    pub fn pop_reads(&mut self) -> Option<Arc<BatchOrigin>> {
         self.batches.pop_front().map(Batch::into_read_only_origin)
+    }
+
+    /// The number of the latest batch, call or round.
+    pub fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    /// The slots in which the reads of a round can find a key expired.
+    pub fn slots_of_round(&self, number: u64) -> SlotFilter {
+        let mut slots = SlotFilter::EMPTY;
+        for batch in &self.batches {
+            if matches!(batch.state, BatchState::ReadOnly { round, .. } if round == Some(number)) {
+                slots.add_reads(&batch.origin.reads);
+            }
+        }
+        slots
     }
 
     pub fn has_reads_without_round(&self) -> bool {
@@ -522,7 +564,7 @@ impl BatchQueue {
     }
 
     /// Assigns `read_index` to the round's reads. If it is `None`, they wait for another round.
-    pub fn end_read_round(&mut self, number: u64, read_index: Option<u64>) {
+    pub fn end_read_round(&mut self, number: u64, read_index: Option<ReadIndex>) {
         for batch in &mut self.batches {
             if let BatchState::ReadOnly { round, index } = &mut batch.state
                 && *round == Some(number)

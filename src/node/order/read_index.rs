@@ -9,6 +9,24 @@ use crate::base::limits::LEADER_REQUEST_RETRY_MS;
 
 use super::queue::BatchQueue;
 
+/// The result of a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadIndex {
+    /// The reads may run once this log index is applied.
+    pub index: u64,
+    /// The read time (`renewals.rs`) that another node has chosen. `None` if this node leads.
+    pub leader_ms: Option<u64>,
+}
+
+impl ReadIndex {
+    pub fn local(index: u64) -> ReadIndex {
+        ReadIndex {
+            index,
+            leader_ms: None,
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct ReadRounds {
     round_in_flight: Option<ReadIndexRound>,
@@ -53,7 +71,7 @@ impl ReadRounds {
     pub fn on_done(
         &mut self,
         number: u64,
-        index: Option<u64>,
+        index: Option<ReadIndex>,
         queue: &mut BatchQueue,
         now_ms: u64,
     ) {
@@ -62,7 +80,7 @@ impl ReadRounds {
             self.retry_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
         } else if let Some(round) = round {
             self.freshness.pending_fresh_as_of_ms = round.started_ms;
-            self.freshness.pending_read_index = index;
+            self.freshness.pending_read_index = index.map(|read| read.index);
         }
         queue.end_read_round(number, index);
     }

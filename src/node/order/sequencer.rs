@@ -26,6 +26,7 @@
 //! - Reads queue after the writes of their connection. They run once they are at the front of the queue and their read
 //!   index is applied, or right before a later write batch: that batch entered the log after the reads arrived, so the
 //!   state is recent enough. Reads after a proxied batch use a read index that was requested after its response.
+//! - No entry finds a key alive that a linearizable read has found expired (`renewals`).
 //! - A read never sees a later write of its connection. If that write fails with an unknown outcome, the read fails too.
 //! - Timeouts use the monotonic clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
@@ -82,6 +83,7 @@ use super::timeouts::{NoQuorumTimeout, Timeouts};
 mod calls;
 #[cfg(test)]
 mod model_tests;
+mod reads;
 #[cfg(test)]
 mod tests;
 
@@ -124,6 +126,9 @@ struct ApplyProgress {
     position: Position,
     /// Index of the last applied fragment of a large entry.
     fragment_index: u64,
+    /// The stamp of the current leader's last entry, and [`BatchQueue::last_number`] when it was delivered.
+    stamp_ms: u64,
+    last_number_at_stamp: u64,
     /// Index of the last entry that had batches.
     last_command_index: u64,
     /// Batches whose replies wait for every voter, with their entries.
@@ -378,23 +383,6 @@ impl Sequencer {
         batcher.reject_forwarded_batches(|node| nodes.contains(&node));
     }
 
-    /// Starts a read index round, if reads need one and none is in flight.
-    pub fn start_read_round(&self) -> Option<u64> {
-        let mut state = self.state.borrow_mut();
-        if state.raft_status.role == RaftRole::Standalone {
-            return None;
-        }
-        state.start_read_round(clock::monotonic_ms())
-    }
-
-    /// Completes a read index round. Its reads may run once `index` is applied; `None` means that the round failed.
-    pub fn on_read_round_done(&self, round: u64, index: Option<u64>) {
-        self.state
-            .borrow_mut()
-            .on_read_round_done(round, index, clock::monotonic_ms());
-        self.parker.notify();
-    }
-
     /// The remaining group commit delay.
     pub fn commit_delay(&self) -> Option<Duration> {
         self.state.borrow().proposals.commit_delay()
@@ -489,7 +477,10 @@ impl SequencerState {
 
     fn submit(&mut self, mut submission: Submission, now_ms: u64) {
         if submission.is_immediate {
-            return self.deliver_without_entry(vec![read_only_batch(Arc::new(submission.local))]);
+            match self.deliver_immediately(submission) {
+                Some(delayed) => submission = delayed,
+                None => return,
+            }
         }
         if submission.local.is_overdue && self.timeouts.lacks_quorum(self.raft_status.role, now_ms)
         {
@@ -586,9 +577,9 @@ impl SequencerState {
                 break;
             };
             self.counts.forwarded_batches_proposed += entry.responders.len() as u64;
-            self.proposals
-                .start(group, status, entry.sync, entry.responders);
-            if let Err(reason) = group.propose(status.term, tag, entry.payload, entry.sync) {
+            let (payload, sync) = (entry.payload.clone(), entry.sync);
+            self.proposals.start(group, status, entry);
+            if let Err(reason) = group.propose(status.term, tag, payload, sync) {
                 self.on_proposal_failed(tag, &reason);
                 break;
             }
@@ -659,6 +650,9 @@ impl SequencerState {
                 .responders
                 .iter()
                 .for_each(|responder| responder.complete(Ok(())));
+            for waiter in proposal.read_waiters {
+                let _ = waiter.send(());
+            }
             if self.raft_status.role != RaftRole::Standalone {
                 let commands = answered + self.batcher.commands_waiting(&self.queue);
                 self.proposals.open_batch_window(commands);
@@ -739,6 +733,10 @@ impl SequencerState {
             }
         }
         self.requeue_batches_in_doubt(self.applied.position.term);
+        if *reason == Unavailable::Uncertain {
+            // The entry may still commit and renew a key, so the reads that waited for it need a later read index.
+            self.read_rounds.restart(&mut self.queue);
+        }
         // Back off only if this node still leads. A new leader is tried at once.
         if reason.had_no_effect()
             && self.raft_status.is_active_leader()
@@ -769,27 +767,6 @@ impl SequencerState {
         // The new term's first entry may already be applied, in which case the batches can be requeued now.
         self.requeue_batches_in_doubt(self.applied.position.term);
         self.read_rounds.restart(&mut self.queue);
-    }
-
-    fn start_read_round(&mut self, now_ms: u64) -> Option<u64> {
-        let role = self.raft_status.role;
-        let uses_rounds = matches!(role, RaftRole::Leader { .. } | RaftRole::Follower { .. });
-        if !uses_rounds || must_proxy(role, self.degraded_reason.as_ref()) {
-            return None;
-        }
-        let round = self.read_rounds.start(&mut self.queue, now_ms)?;
-        self.counts.read_index_rounds += 1;
-        Some(round)
-    }
-
-    fn on_read_round_done(&mut self, round: u64, index: Option<u64>, now_ms: u64) {
-        if index.is_some() {
-            self.timeouts.on_quorum();
-        }
-        self.read_rounds
-            .on_done(round, index, &mut self.queue, now_ms);
-        self.schedule.needs_poll = true;
-        self.deliver_reads();
     }
 
     fn check_timeouts(&mut self, now_ms: u64) {
@@ -824,28 +801,6 @@ impl SequencerState {
         }
     }
 
-    /// Delivers the reads at the front of the queue that may run.
-    fn deliver_reads(&mut self) {
-        let index = self.applied.position.index.max(self.applied.fragment_index);
-        self.read_rounds.on_delivered(index);
-        if self.is_admission_paused() {
-            return;
-        }
-        let is_standalone = self.raft_status.role == RaftRole::Standalone;
-        let mut batches = Vec::new();
-        while let Some(origin) = self.queue.pop_runnable_reads(is_standalone, index) {
-            batches.push(read_only_batch(origin));
-        }
-        if !batches.is_empty() {
-            self.deliver_without_entry(batches);
-        }
-    }
-
-    fn deliver_without_entry(&mut self, reads: Vec<DeliveredBatch>) {
-        let delivery = self.build_delivery(None, Bytes::new(), reads);
-        self.output.push_delivery(delivery);
-    }
-
     /// Advances to the entry at `position`, and builds its delivery. A read-only delivery has no position, and uses the
     /// leader's current time.
     fn build_delivery(
@@ -860,6 +815,8 @@ impl SequencerState {
                 let time_and_seed = entry::time_and_seed(&payload);
                 if position.term == self.raft_status.term {
                     self.leader_clock.observe_entry(time_and_seed.0);
+                    self.applied.stamp_ms = time_and_seed.0;
+                    self.applied.last_number_at_stamp = self.queue.last_number();
                 }
                 time_and_seed
             }

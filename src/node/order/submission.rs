@@ -1,8 +1,9 @@
 //! The unit in which a core submits commands to the sequencer, which puts them in Raft log order.
 
+use crate::base::clock;
 use crate::client::INTERNAL_CLIENT;
 use crate::net::resp::Protocol;
-use crate::shard::{BatchOrigin, Caller, POP_TRACKER_CLIENT, Plan, PlanOptions};
+use crate::shard::{BatchOrigin, Caller, OnLock, POP_TRACKER_CLIENT, Plan, PlanOptions};
 
 use super::entry::RESERVED_HEADER_BYTES;
 
@@ -15,13 +16,29 @@ pub struct Submission {
     /// The data that is not replicated: the reads, the recipients of the replies, and the durability of the writes.
     pub local: BatchOrigin,
     /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
-    /// current log position.
+    /// current log position, unless an entry in flight could renew one of their keys (`renewals.rs`).
     pub is_immediate: bool,
     /// If set, the batch is rejected rather than sent unless this node is the leader in this term.
     pub required_term: Option<u64>,
 }
 
 impl Submission {
+    /// For a read that its client's core had sent directly to a shard. It counts towards no core's bytes in flight.
+    pub fn of_direct_read(caller: Caller, command: &[u8]) -> Submission {
+        Submission {
+            local: BatchOrigin {
+                core: caller.origin(),
+                callers: vec![caller],
+                reads: command.to_vec(),
+                submitted_ms: clock::monotonic_ms(),
+                on_lock: OnLock::Run,
+                ..BatchOrigin::default()
+            },
+            is_immediate: true,
+            ..Submission::default()
+        }
+    }
+
     /// Computes which shard runs each command, to take that work off the core that runs Raft.
     pub fn plan(&mut self, routing: PlanOptions) {
         if routing.layout.shards > 1 {

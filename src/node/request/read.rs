@@ -2,12 +2,12 @@
 //! iteration, or is queued to run in Raft log order, between the committed writes.
 //!
 //! A shard is *fenced* while direct reads must wait for it to apply more of the log. This keeps multi-shard commands
-//! atomic (`shard/router.rs`).
+//! atomic, and writes in log order (`shard/router.rs`).
 
 use crate::base::clock;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, encode_client_command};
-use crate::command::{Group, KeyMisses, RERUN, Spec, mutation, run_read};
+use crate::command::{Group, KeyMisses, RERUN, Spec, run_read};
 use crate::data::keyspace::Event;
 use crate::features::pubsub::Scripts;
 use crate::features::tracking::ClientRef;
@@ -76,6 +76,9 @@ impl Engine {
             return Flow::Continue;
         };
         let (db, protocol) = (client.session.db, client.session.protocol);
+        if local.may_see_tentative_expiry(spec, db, args, now_ms) {
+            return self.rerun_read_in_log_order(client, request);
+        }
         let mut context = local.context(db as usize, now_ms, protocol == Protocol::Resp3);
         context.is_no_touch = client.session.is_no_touch;
         context.script_mode.skips_long_scripts = true;
@@ -120,7 +123,8 @@ impl Engine {
 
     #[cold]
     fn rerun_read_in_log_order(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        self.read_in_log_order(client, request, mutation::NO_SINGLE_SLOT)
+        let slot = self.multi_shard_header_slot(client, request.spec);
+        self.read_in_log_order(client, request, slot)
     }
 
     /// Queues a read for another core's shard, or for this core's shard while a multi-shard command is unfinished

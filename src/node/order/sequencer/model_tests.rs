@@ -14,6 +14,7 @@ use crate::command::Rng;
 use crate::node::order::entry::{self, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{CallPipelining, ForwardCall, ForwardCallResult};
 use crate::node::order::forwarded::{AcceptedCalls, ForwardResponder, ForwardedBatch};
+use crate::node::order::read_index::ReadIndex;
 use crate::node::order::remote::Outcome;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -384,6 +385,8 @@ impl ModelCluster {
         let position = self.random_below(self.read_rounds.len());
         let (node_index, round) = self.read_rounds.swap_remove(position);
         let index = (self.random_below(5) > 0).then_some(self.log.len() as u64);
+        let leader_ms = (self.random_below(2) == 0).then_some(1);
+        let index = index.map(|index| ReadIndex { index, leader_ms });
         let now_ms = self.now_ms;
         self.nodes[node_index]
             .state

@@ -18,6 +18,7 @@ use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forwarded::{ForwardResponder, ForwardedBatch};
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::queue::{BatchQueue, SendTarget};
+use crate::node::order::read_index::ReadIndex;
 use crate::node::order::remote::{Outcome, REQUEST_FLAG_FSYNC, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -205,7 +206,7 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     assert_eq!(entry::decode_batches(&resent.batches).unwrap().len(), 1);
     // Late responses from the hung leader are ignored.
     state.on_forward_done(hung.call_id, Outcome::Unknown, 4);
-    state.on_read_round_done(old_round, Some(1), 4);
+    state.on_read_round_done(old_round, Some(ReadIndex::local(1)), 4);
     state.prepare_call_to_leader(100);
     assert!(state.take_forward_call().is_none());
     assert!(state.output.queued().is_empty());
@@ -222,7 +223,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
     state.set_raft_status(follower(1, 8));
     state.submit(numbered_batch(1), 1);
     let first = state.start_read_round(1).unwrap();
-    state.on_read_round_done(first, Some(105), 1);
+    state.on_read_round_done(first, Some(ReadIndex::local(105)), 1);
     state.set_raft_status(follower(2, 9));
     state.on_empty_entry(Position {
         term: 2,
@@ -231,7 +232,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
     });
     assert!(state.output.queued().is_empty());
     let second = state.start_read_round(2).unwrap();
-    state.on_read_round_done(second, Some(101), 2);
+    state.on_read_round_done(second, Some(ReadIndex::local(101)), 2);
     assert!(matches!(
         state.output.queued().front(),
         Some(Outgoing::Deliver(_))
@@ -597,7 +598,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         state.submit(numbered_batch(1), 1);
         let early = state.start_read_round(1).unwrap();
         if round_ends_first {
-            state.on_read_round_done(early, Some(5), 2);
+            state.on_read_round_done(early, Some(ReadIndex::local(5)), 2);
         }
         let response = [&6u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(2)].concat();
         state.on_proxy_done(
@@ -606,7 +607,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
             3,
         );
         if !round_ends_first {
-            state.on_read_round_done(early, Some(5), 4);
+            state.on_read_round_done(early, Some(ReadIndex::local(5)), 4);
         }
         state.deliver_reads();
         assert!(matches!(
@@ -615,7 +616,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         ));
 
         let late = state.start_read_round(5).unwrap();
-        state.on_read_round_done(late, Some(6), 6);
+        state.on_read_round_done(late, Some(ReadIndex::local(6)), 6);
         state.on_empty_entry(at(6));
         assert!(matches!(
             state.output.queued().make_contiguous(),

@@ -2,6 +2,7 @@
 //! several under random scheduling; also after loading any of its checkpoints and replaying the rest.
 
 mod log;
+mod renewals;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,155 @@
+//! The peer call `ReadIndex` (2), and the leader's own read indexes.
+//!
+//! The request has the term and id of the caller's leader (u64 each), if it knows one; after those, the slots of its
+//! reads ([`SlotFilter::encode`]); then the byte 1 to request the leader's time. Older versions omit any of the three,
+//! and ignore the slots. The response has the read index (u64) and, if requested, the read time in Unix ms (u64).
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::base::clock;
+use crate::base::error::Unavailable;
+use crate::catalog::version;
+use crate::node::order::read_index::ReadIndex;
+use crate::node::order::renewals::SlotFilter;
+use crate::node::raft_status::RaftRole;
+use crate::raft::response::{OK, parse_ok};
+use crate::raft::{CurrentVote, PeerCall};
+use crate::rt;
+
+use super::rpc::{NOT_LEADER, Rpc};
+
+/// Flag of a request: the response should include the leader's time.
+const FLAG_WITH_TIME: u8 = 1;
+
+const VOTE_BYTES: usize = 16;
+
+impl Rpc {
+    pub(super) async fn run_read_round(self: Rc<Self>, round: u64) {
+        let read = self.request_read_index(|| self.sequencer.slots_of_read_round(round));
+        #[cfg(feature = "sim")]
+        let read = async {
+            let (term, mut found) = (self.group.status().term, None);
+            let index = async {
+                found = read.await;
+                found.map(|read| read.index)
+            };
+            crate::raft::probe::observe_read_index(term, index).await;
+            found
+        };
+        self.sequencer.on_read_round_done(round, read.await);
+    }
+
+    /// Returns an index that covers every write acknowledged so far, or `None` if no leader confirms one.
+    pub async fn read_index(&self) -> Option<u64> {
+        Some(self.request_read_index(|| SlotFilter::EMPTY).await?.index)
+    }
+
+    async fn request_read_index(&self, slots: impl FnOnce() -> SlotFilter) -> Option<ReadIndex> {
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::SkipReadIndex) {
+            return Some(ReadIndex::local(self.group.applied_index().unwrap_or(0)));
+        }
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::NoReadsAfterElection) && self.group.state().term > 1 {
+            return None;
+        }
+        let raft_status = self.group.status();
+        if raft_status.is_leader {
+            return Some(ReadIndex::local(self.leader_read_index(None).await.ok()?));
+        }
+        let leader = self.group.address_of(raft_status.leader?)?;
+        let mut request = BytesMut::from(&[PeerCall::ReadIndex as u8][..]);
+        if let Some(vote) = self.group.current_vote() {
+            request.put_u64_le(vote.term);
+            request.put_u64_le(vote.leader);
+            slots().encode(&mut request);
+        }
+        request.put_u8(FLAG_WITH_TIME);
+        let sent = Instant::now();
+        let response = self.transport.call(&leader, request.freeze()).await.ok()?;
+        let mut response = parse_ok(&response)?;
+        let index = response.try_get_u64_le().ok()?;
+        let leader_ms = response.try_get_u64_le().ok();
+        // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
+        if let Some(leader_ms) = leader_ms
+            && self.group.status().term == raft_status.term
+        {
+            self.sequencer
+                .observe_leader_time(leader_ms, sent.elapsed());
+        }
+        let leader_ms = leader_ms.or_else(|| Some(self.sequencer.estimated_leader_ms()));
+        Some(ReadIndex { index, leader_ms })
+    }
+
+    /// Keeps an idle follower's view of the leader's clock current. Called about ten times a second.
+    pub fn poll_leader_clock(self: &Rc<Self>) {
+        let role = self.sequencer.raft_status().0.role;
+        let is_follower = matches!(role, RaftRole::Follower { .. }) && !self.group.is_witness();
+        if is_follower
+            && self
+                .sequencer
+                .start_clock_poll_if_due(clock::monotonic_ms())
+        {
+            let rpc = self.clone();
+            rt::spawn(async move {
+                rpc.read_index().await;
+            });
+        }
+    }
+
+    pub async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
+        let (request, read_ms) = (&request[1..], clock::now_ms());
+        let slots = request.get(VOTE_BYTES..).and_then(SlotFilter::decode);
+        let renewed = self
+            .sequencer
+            .wait_for_renewals(&slots.unwrap_or(SlotFilter::ALL), read_ms);
+        let caller_vote = decode_vote(request).map(|caller_vote| (from, caller_vote));
+        let mut index = self.leader_read_index(caller_vote).await.ok();
+        if let (Some(confirmed), Some(renewed)) = (index, renewed) {
+            let has_committed = renewed.await.is_ok();
+            index = has_committed.then(|| confirmed.max(self.sequencer.position().index));
+        }
+        // Reject a node that a split has moved to a new Raft group, even if it does not know that yet: it would use
+        // this index as a position in its new group's log.
+        let Some(index) = index.filter(|_| self.group.replicates_to(from)) else {
+            return Bytes::from_static(&[NOT_LEADER]);
+        };
+        let mut response = BytesMut::with_capacity(17);
+        response.put_u8(OK);
+        response.put_u64_le(index);
+        if request.as_chunks::<8>().1 == [FLAG_WITH_TIME] {
+            response.put_u64_le(read_ms);
+        }
+        response.freeze()
+    }
+
+    /// Lets the followers elect a successor without waiting for the lease, unless this node serves reads from it.
+    pub fn update_lease_waiver(&self) {
+        let is_supported = self.transport.cluster_version() >= version::THIRD;
+        self.group
+            .set_waives_lease(is_supported && !self.reads_by_lease.get());
+    }
+
+    async fn leader_read_index(
+        &self,
+        caller_vote: Option<(u64, CurrentVote)>,
+    ) -> Result<u64, Unavailable> {
+        if self.reads_by_lease.get()
+            && let Ok(index) = self.group.lease_read_index().await
+        {
+            return Ok(index);
+        }
+        self.group.read_index_for_member(caller_vote).await
+    }
+}
+
+fn decode_vote(bytes: &[u8]) -> Option<CurrentVote> {
+    let (term, leader) = bytes.split_first_chunk::<8>()?;
+    Some(CurrentVote {
+        term: u64::from_le_bytes(*term),
+        leader: u64::from_le_bytes(*leader.first_chunk()?),
+    })
+}

@@ -1,0 +1,133 @@
+//! When the sequencer delivers read-only batches, and at which read time (`renewals.rs`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+
+use crate::base::clock;
+use crate::node::order::proxy::must_proxy;
+use crate::node::order::read_index::ReadIndex;
+use crate::node::order::renewals::SlotFilter;
+use crate::node::order::submission::Submission;
+use crate::node::raft_status::RaftRole;
+use crate::shard::DeliveredBatch;
+
+use super::{Sequencer, SequencerState, read_only_batch};
+
+impl Sequencer {
+    /// Starts a read index round, if reads need one and none is in flight.
+    pub fn start_read_round(&self) -> Option<u64> {
+        let mut state = self.state.borrow_mut();
+        if state.raft_status.role == RaftRole::Standalone {
+            return None;
+        }
+        state.start_read_round(clock::monotonic_ms())
+    }
+
+    /// Completes a read index round. Its reads may run once `index` is applied; `None` means that the round failed.
+    pub fn on_read_round_done(&self, round: u64, index: Option<ReadIndex>) {
+        self.state
+            .borrow_mut()
+            .on_read_round_done(round, index, clock::monotonic_ms());
+        self.parker.notify();
+    }
+
+    pub fn slots_of_read_round(&self, round: u64) -> SlotFilter {
+        self.state.borrow().queue.slots_of_round(round)
+    }
+
+    /// On a leader: returns a signal for the moment from which a follower's reads of `slots` may use `read_ms`, unless
+    /// they may do so now. It is cancelled if an entry that they wait for fails.
+    pub fn wait_for_renewals(
+        &self,
+        slots: &SlotFilter,
+        read_ms: u64,
+    ) -> Option<oneshot::Receiver<()>> {
+        let proposals = &mut self.state.borrow_mut().proposals;
+        proposals.subscribe_to_conflicts(slots, read_ms)
+    }
+}
+
+impl SequencerState {
+    pub(super) fn start_read_round(&mut self, now_ms: u64) -> Option<u64> {
+        let role = self.raft_status.role;
+        let uses_rounds = matches!(role, RaftRole::Leader { .. } | RaftRole::Follower { .. });
+        if !uses_rounds || must_proxy(role, self.degraded_reason.as_ref()) {
+            return None;
+        }
+        let round = self.read_rounds.start(&mut self.queue, now_ms)?;
+        self.counts.read_index_rounds += 1;
+        Some(round)
+    }
+
+    pub(super) fn on_read_round_done(&mut self, round: u64, index: Option<ReadIndex>, now_ms: u64) {
+        if index.is_some() {
+            self.timeouts.on_quorum();
+        }
+        self.read_rounds
+            .on_done(round, index, &mut self.queue, now_ms);
+        self.schedule.needs_poll = true;
+        self.deliver_reads();
+    }
+
+    /// Delivers reads at the current log position. Returns them instead if they must wait in the queue.
+    pub(super) fn deliver_immediately(&mut self, submission: Submission) -> Option<Submission> {
+        let now_ms = self.leader_clock.now_ms();
+        let conflict_ms = self
+            .proposals
+            .oldest_conflict_ms(&submission.local.reads, now_ms);
+        // In a cluster, these reads may be stale and must not need a quorum. So they use the earlier time instead.
+        let may_wait = self.raft_status.role == RaftRole::Standalone
+            && submission.local.resumed_wait.is_none();
+        if conflict_ms.is_some() && may_wait {
+            return Some(submission);
+        }
+        let reads = vec![read_only_batch(Arc::new(submission.local))];
+        self.deliver_without_entry(reads, conflict_ms.unwrap_or(now_ms));
+        None
+    }
+
+    /// Delivers the reads at the front of the queue that may run.
+    pub(super) fn deliver_reads(&mut self) {
+        let index = self.applied.position.index.max(self.applied.fragment_index);
+        self.read_rounds.on_delivered(index);
+        if self.is_admission_paused() {
+            return;
+        }
+        let (mut batches, mut time_ms) = (Vec::new(), 0);
+        while let Some((batch, read_ms)) = self.pop_runnable_reads(index) {
+            if read_ms != time_ms && !batches.is_empty() {
+                self.deliver_without_entry(std::mem::take(&mut batches), time_ms);
+            }
+            batches.push(batch);
+            time_ms = read_ms;
+        }
+        if !batches.is_empty() {
+            self.deliver_without_entry(batches, time_ms);
+        }
+    }
+
+    fn pop_runnable_reads(&mut self, applied_index: u64) -> Option<(DeliveredBatch, u64)> {
+        let is_standalone = self.raft_status.role == RaftRole::Standalone;
+        let (batch, mut read_ms) = self.queue.runnable_reads(is_standalone, applied_index)?;
+        if self
+            .proposals
+            .oldest_conflict_ms(&batch.origin.reads, read_ms)
+            .is_some()
+        {
+            return None;
+        }
+        // The reads must not run at an earlier time than a write that they see.
+        if batch.number <= self.applied.last_number_at_stamp {
+            read_ms = read_ms.max(self.applied.stamp_ms);
+        }
+        Some((read_only_batch(self.queue.pop_reads()?), read_ms))
+    }
+
+    fn deliver_without_entry(&mut self, reads: Vec<DeliveredBatch>, read_ms: u64) {
+        let mut delivery = self.build_delivery(None, Bytes::new(), reads);
+        delivery.now_ms = read_ms;
+        self.output.push_delivery(delivery);
+    }
+}
