@@ -17,6 +17,10 @@ pub const WITHHELD_VOTE_MESSAGE: &str = "a machine crash may have lost writes ac
 /// Why a node that is no longer a member refuses commands.
 pub const REMOVED_MESSAGE: &str = "this node was removed from its cluster: connect to a member";
 
+/// Why a quarantined node refuses to serve its data.
+pub const DIVERGED_MESSAGE: &str =
+    "this node's data differs from the majority's: use another node, and see RAFT DIFF";
+
 /// Why a proposal or a read could not be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unavailable {
@@ -48,6 +52,8 @@ pub enum Unavailable {
     Loading,
     /// The node is a witness, which votes but stores no data. Nothing was done.
     Witness,
+    /// The node's data differs from the majority's, so it does not serve it. Nothing was done.
+    Diverged,
 }
 
 impl Unavailable {
@@ -81,6 +87,7 @@ impl fmt::Display for Unavailable {
             Unavailable::Witness => {
                 f.write_str("CLUSTERDOWN this node is a witness and stores no data")
             }
+            Unavailable::Diverged => write!(f, "CLUSTERDOWN {DIVERGED_MESSAGE}"),
             Unavailable::Uncertain => {
                 f.write_str("UNCERTAIN the write may or may not have been applied")
             }

@@ -57,7 +57,11 @@ impl PeerDispatcher {
             }
             PeerCall::ForwardWritesPipelined => rpc.handle_pipelined_forward(from, request),
             PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
-            PeerCall::KeyspaceDigests => ready(rpc.handle_digests(&request[1..])),
+            PeerCall::KeyspaceDigests | PeerCall::CompareDigests => {
+                ready(rpc.handle_digests(from, &request))
+            }
+            PeerCall::KeyDigests => ready(rpc.handle_key_digests(&request[1..])),
+            PeerCall::DiffKeys => Box::pin(rpc.clone().handle_diff(request)),
             PeerCall::ReplicationProgress => {
                 Box::pin(rpc.acks.clone().handle_progress_query(request))
             }

@@ -50,6 +50,8 @@ pub struct Degradation {
     pub memory_limit_bytes: u64,
     /// By how much this node's wall clock is ahead of the leader's.
     pub clock_skew_ms: i64,
+    /// This node's data differs from the majority's, so it must not serve it.
+    pub is_quarantined: bool,
     /// This node does not vote, because a machine crash may have lost entries from its log.
     pub withholds_vote: bool,
     /// There is no leader, and this node or a peer withholds its vote.

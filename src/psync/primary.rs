@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::config::Config;
+use crate::base::error::DIVERGED_MESSAGE;
 use crate::base::metrics::Counters;
 use crate::catalog::Catalog;
 use crate::data::rdb::TargetServer;
@@ -37,6 +38,9 @@ pub enum Message {
 pub trait CheckpointProvider {
     /// Whether this node is a witness: a Raft voter that stores no data.
     fn is_witness(&self) -> bool;
+
+    /// Whether this node's data differs from the majority's.
+    fn is_quarantined(&self) -> bool;
 
     fn store(&self) -> Arc<Store>;
 
@@ -168,6 +172,9 @@ impl Primary {
                     "ERR",
                 )
             }
+            SyncKind::Stream(_) if source.is_quarantined() => {
+                return Err(Error::new(format!("ERR {DIVERGED_MESSAGE}")));
+            }
             SyncKind::Stream(request) => {
                 let replicas = self.replicas.as_ref().filter(|_| !source.is_witness());
                 let replicas = replicas.ok_or(Error::from_static(
@@ -228,6 +235,9 @@ pub fn start_backup(
 fn check_can_snapshot(source: &impl CheckpointProvider, catalog: &Catalog) -> Result<(), String> {
     if source.is_witness() {
         return Err("a witness has no data: ask another node".into());
+    }
+    if source.is_quarantined() {
+        return Err(DIVERGED_MESSAGE.into());
     }
     check_keyspace_complete(catalog)
 }

@@ -11,7 +11,7 @@ use crate::base::limits::CORES_MAX;
 use crate::command::{
     EXEC_ID, Group, KEY_VERSION_ID, ONCE_ID, Spec, decode_queued_command, transaction_args,
 };
-use crate::data::keyspace::ScanOrderRange;
+use crate::data::keyspace::DigestRequest;
 use crate::net::resp::{Args, Error, Protocol};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
@@ -33,11 +33,11 @@ pub struct Delivery {
     pub batches: Vec<DeliveredBatch>,
     /// Requests a copy-on-write snapshot of the keyspace at this log position, written to this checkpoint sink.
     pub snapshot_sink: Option<ChunkSink>,
-    /// Requests a digest (checksum) of the keys in this range of scan positions, computed after this delivery
+    /// Requests a digest (checksum) of the keys in a range of scan positions, computed after this delivery
     /// ([`Host::report_digest`]).
     ///
     /// [`Host::report_digest`]: super::Host::report_digest
-    pub digest: Option<ScanOrderRange>,
+    pub digest: Option<DigestRequest>,
     /// Requests a snapshot installation: the keyspace is replaced with another node's checkpoint at `index`.
     pub snapshot_to_install: Option<Arc<SnapshotReader>>,
 }

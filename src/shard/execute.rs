@@ -15,7 +15,7 @@ use crate::command::{
     PermissionDenial, Renames, Rng, ScriptMode, Spec, Visibility, mutation, run, user_or_deny_all,
 };
 use crate::data::acl::User;
-use crate::data::keyspace::{Change, ChangeSink, EventSet, Keyspace, ScanOrderRange};
+use crate::data::keyspace::{Change, ChangeSink, EventSet, KeyDigest, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::data::value::chunk::PopInfo;
 use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, encode, encode_bulk};
@@ -66,6 +66,9 @@ pub trait Host: Listener {
     /// Receives the digest (checksum) of this shard's keys in the scan range `slice`, as of log `index`. Computing it
     /// took `us` microseconds.
     fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, us: u64);
+
+    /// Like [`Host::report_digest`], with a digest for each key.
+    fn report_key_digests(&mut self, _index: u64, _slice: ScanOrderRange, _keys: Vec<KeyDigest>) {}
 
     /// Sets the delivery (committed entry or ordered reads) that subsequent commands belong to, if any.
     fn set_delivery(&mut self, _delivery: Option<&Delivery>) {}

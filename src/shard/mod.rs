@@ -39,6 +39,7 @@ mod blocking;
 mod catalog;
 mod cross_shard;
 mod delivery;
+mod digests;
 mod execute;
 mod gathered;
 mod install;
@@ -65,6 +66,7 @@ pub use delivery::{
     PART_CLIENT_BIT, POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS,
     WaiterId,
 };
+pub use digests::CATALOG_DB;
 pub use execute::Host;
 pub use install::InstallStep;
 pub use loan::{Loan, LoanId, ShardMessage};

@@ -14,16 +14,15 @@ use foldhash::HashMap;
 use crate::base::clock;
 use crate::base::config::EvictionOrder;
 use crate::base::slot::slot_of;
-use crate::catalog::{Catalog, ServedSlots, version};
+use crate::catalog::{Catalog, ServedSlots};
 use crate::command::{
     ConfinementCache, Context, Dataset, KeyScope, Renames, Rng, Spec, Visibility, by_id, custom,
     for_each_db_key, is_rejected_while_replicating, mutation,
 };
 use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionPace, CompactionProgress, EvictionPool, Keyspace,
-    PREFETCH_BATCH_LEN, PropagationBuffer, ScanOrderRange, UnconfirmedPops, VictimSearch, Victims,
+    PREFETCH_BATCH_LEN, PropagationBuffer, UnconfirmedPops, VictimSearch, Victims,
 };
-use crate::data::value::SampleRound;
 use crate::net::resp::Span;
 use crate::rt::allocator;
 
@@ -287,8 +286,8 @@ impl Shard {
             if !has_run {
                 return;
             }
-            if let Some(slice) = delivery.digest
-                && !self.report_digest(delivery.index, slice, host)
+            if let Some(request) = delivery.digest
+                && !self.report_digest(delivery.index, request, host)
             {
                 return;
             }
@@ -307,26 +306,6 @@ impl Shard {
             }
         }
         self.cursor = DeliveryCursor::default();
-    }
-
-    /// Reports the digest (checksum) of the keys in `slice`, for comparison between replicas. Returns false while keys
-    /// are lent, since the digest must include them.
-    fn report_digest(&mut self, index: u64, slice: ScanOrderRange, host: &mut impl Host) -> bool {
-        if self.keyspace.has_lent_slots() {
-            return false;
-        }
-        let started = Instant::now();
-        let slots = self.catalog.digest_slots();
-        let round = SampleRound {
-            number: index,
-            limits_elements: self.catalog.version() >= version::THIRD,
-        };
-        let mut digest = self.keyspace.sampled_digest(slice, &slots, round);
-        if self.id == 0 {
-            digest += self.catalog.digest();
-        }
-        host.report_digest(index, slice, digest, started.elapsed().as_micros() as u64);
-        true
     }
 
     /// Makes the keyspace track the recency or frequency of key accesses, as the eviction policy needs. While the

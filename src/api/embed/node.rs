@@ -194,6 +194,13 @@ impl Node {
         self.0.node_state.home_range().start == 0
     }
 
+    pub(crate) fn is_quarantined(&self) -> bool {
+        self.0
+            .node_state
+            .is_quarantined
+            .load(std::sync::atomic::Ordering::Acquire)
+    }
+
     /// Returns this node's view of the cluster, at most about 100 ms old: its id and role, the leader, and the members
     /// with their addresses. The role is `Down` once the node has stopped.
     pub fn cluster(&self) -> ClusterView {

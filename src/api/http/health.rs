@@ -7,6 +7,7 @@ use hyper::StatusCode;
 
 use crate::api::http::limits::HTTP_PROBE_TIMEOUT_MS;
 use crate::base::config::Consistency;
+use crate::base::error::DIVERGED_MESSAGE;
 use crate::raft::Role;
 
 use super::query::Query;
@@ -51,6 +52,9 @@ async fn not_ready_reason(state: &HttpState, leader: bool, linearizable: bool) -
     }
     if state.node.is_stopping() {
         return Some("shutting down".into());
+    }
+    if state.node.is_quarantined() {
+        return Some(DIVERGED_MESSAGE.into());
     }
     // After a restart, a stale read can succeed on outdated data. So probe with a linearizable read until one such
     // probe has succeeded.

@@ -640,6 +640,10 @@ pub const DIGEST_COMPARE_MS: u64 = 1000;
 /// still be compared.
 pub const DIGESTS_RETAINED: usize = 1024;
 
+/// How many keys `RAFT DIFF` names by default, and at most. The reply is built whole on the core that runs Raft.
+pub const DIFF_KEYS_DEFAULT: u64 = 1000;
+pub const DIFF_KEYS_MAX: u64 = 100_000;
+
 /// The number of keys that a shard visits per iteration when it searches for the keys of one hash slot: about 0.1 ms of
 /// work.
 pub const SLOT_SCAN_KEYS: usize = 1000;

@@ -163,6 +163,25 @@ const RAFT_SUBCOMMANDS: &[Spec] = &[
             "Returns the bytes in each slot of this node's group.",
         )
     },
+    Spec {
+        version: version::FOURTH,
+        complexity: "O(N) for N bytes of data",
+        ..admin_spec(
+            538,
+            "raft|diff",
+            -2,
+            "Names the keys that differ between the members of this node's group.",
+        )
+    },
+    Spec {
+        version: version::FOURTH,
+        ..admin_spec(
+            539,
+            "raft|clearalarm",
+            2,
+            "Accepts this node's data as it is, which ends its divergence alarm and its quarantine.",
+        )
+    },
     help_spec(532, "raft|help"),
 ];
 

@@ -80,7 +80,58 @@ impl ScanOrderRange {
     }
 }
 
+/// What a log entry asks every replica to compute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DigestRequest {
+    /// [`Keyspace::sampled_digest`]
+    Sum(ScanOrderRange),
+    /// [`Keyspace::key_digests`]. From cluster version 4 on.
+    EachKey(ScanOrderRange),
+}
+
+impl DigestRequest {
+    const EACH_KEY_BIT: u64 = 1 << 40;
+
+    pub fn to_u64(self) -> u64 {
+        match self {
+            DigestRequest::Sum(range) => range.to_u64(),
+            DigestRequest::EachKey(range) => range.to_u64() | Self::EACH_KEY_BIT,
+        }
+    }
+
+    /// Decodes [`DigestRequest::to_u64`]. `None` if the integer encodes no request.
+    pub fn from_u64(code: u64) -> Option<DigestRequest> {
+        let range = ScanOrderRange::from_u64(code & !Self::EACH_KEY_BIT)?;
+        Some(match code & Self::EACH_KEY_BIT {
+            0 => DigestRequest::Sum(range),
+            _ => DigestRequest::EachKey(range),
+        })
+    }
+}
+
+/// The checksum of one key's expiry and whole value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyDigest {
+    pub db: u8,
+    pub key: Vec<u8>,
+    pub checksum: u64,
+}
+
 impl Keyspace {
+    /// The digest of each entry that is in both the range and `slots`. O(bytes in the range).
+    pub fn key_digests(&mut self, range: ScanOrderRange, slots: &SlotSet) -> Vec<KeyDigest> {
+        let (mut digests, mut bytes) = (Vec::new(), Vec::new());
+        let is_in_slots = slot_filter(slots);
+        self.for_each_in_range(range, |db, entry| {
+            if is_in_slots(entry) {
+                let checksum = digest_of_entry(db, entry, &mut bytes).short_sum();
+                let key = entry.key().to_vec();
+                digests.push(KeyDigest { db, key, checksum });
+            }
+        });
+        digests
+    }
+
     /// The digest of all entries. It includes expired entries that are not yet removed, so it depends only on the log,
     /// not on the time. Shard digests sum to the node's digest. O(bytes of the keyspace).
     pub fn digest(&self) -> Digest {

@@ -43,7 +43,7 @@ pub use access::AccessTracking;
 pub use change_sink::{Change, ChangeSink, Event, EventSet};
 pub use compact::{CompactionPace, CompactionProgress, CompactionStats};
 pub use database::Database;
-pub use digest::ScanOrderRange;
+pub use digest::{DigestRequest, KeyDigest, ScanOrderRange};
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
 pub use export::{ExportProgress, ExportStep};
 pub use inspector::Inspector;

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::error::Fatal;
+use crate::base::error::{DIVERGED_MESSAGE, Fatal};
 use crate::base::limits::{
     ARCHIVE_BLOCK_BYTES, ARCHIVE_LEADER_SHUTDOWN_TIMEOUT_MS, ARCHIVE_READ_INDEX_TIMEOUT_MS,
     ARCHIVE_SHUTDOWN_TIMEOUT_MS, ARCHIVE_SPLIT_BASE_MS,
@@ -50,6 +50,8 @@ pub struct ArchiveSource {
     /// The checkpoint from before this group's split, and when it is released. A later one would leave the group's
     /// first moments out of the archive.
     split_base: RefCell<Option<(BaseSource, u64)>>,
+    /// Set in quarantine. The log is still archived, since it is the same on every member.
+    withholds_bases: Cell<bool>,
     checkpoint_requests: RefCell<Vec<Responder<BaseSource>>>,
     shared: Arc<Mutex<SharedState>>,
     thread: JoinHandle<()>,
@@ -111,6 +113,7 @@ impl ArchiveSource {
             slots: RefCell::new(SlotSet::all()),
             group_at_last_tick: Cell::new(group_of(sequencer.position().term)),
             split_base: RefCell::default(),
+            withholds_bases: Cell::new(false),
             checkpoint_requests: RefCell::default(),
             shared,
             thread: thread.map_err(|error| {
@@ -128,6 +131,11 @@ impl ArchiveSource {
 
     pub fn set_slots(&self, slots: &SlotSet) {
         self.slots.borrow_mut().clone_from(slots);
+    }
+
+    pub fn set_withholds_bases(&self, withholds: bool) {
+        self.withholds_bases.set(withholds);
+        self.split_base.take().into_iter().for_each(rt::discard);
     }
 
     pub fn info(&self) -> ArchiveInfo {
@@ -278,6 +286,9 @@ impl ArchiveSource {
     }
 
     fn newest_base(&self) -> Result<BaseSource, String> {
+        if self.withholds_bases.get() {
+            return Err(DIVERGED_MESSAGE.into());
+        }
         let exists = self.store.newest().is_some();
         match self.store.newest_checkpoint_reader() {
             None if exists => Err("the checkpoint store is being reopened".into()),

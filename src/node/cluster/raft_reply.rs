@@ -130,6 +130,7 @@ pub fn raft_fields(view: &ClusterView, status: &NodeStatus) -> Fields {
             "digest_mismatch",
             digest.mismatch.clone().unwrap_or_default(),
         ),
+        ("quarantined", flag(status.degraded.is_quarantined)),
         ("clock_skew_ms", status.degraded.clock_skew_ms.to_string()),
         ("vote_withheld", flag(status.degraded.withholds_vote)),
         ("failure", view.failure.clone().unwrap_or_default()),

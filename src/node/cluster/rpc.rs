@@ -8,10 +8,6 @@
 //!   (u8: 1 if the writes must be synced to disk, 2 if every voter must have synced them); then the batches of writes,
 //!   encoded like a log entry's payload. The response is empty.
 //! - `ReadIndex` (2): see `read_index.rs`.
-//! - `KeyspaceDigests` (6): the leader collects digests (checksums of a range of the keys) to detect diverging
-//!   replicas. The request has the digest format version (u8), the last log index at which all digests agreed (u64),
-//!   and the description of a mismatch, if any. The response has the digest format version, then for each digest its
-//!   log index (u64), the range of key hashes that it covers (u64) and its value.
 //! - `ReplicationProgress` (7): waits until followers have acknowledged writes. The request has the long-poll timeout
 //!   in ms (u16); then for each awaited write its log index (u64) and the required number of followers (u8; 255 for all
 //!   voters). The response has the leader's synced index (u64), then for each follower flags (u8: 1 if it is a voter, 2
@@ -63,13 +59,13 @@ use crate::node::order::sequencer::Sequencer;
 use crate::node::script_watch::{KillOutcome, ScriptWatch};
 use crate::raft::response::{ERROR, OK, unsupported};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
-use crate::raft::{Group, Member, MemberState, PeerCall, Transport};
+use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, net};
 
 use super::access_reports::AccessReports;
 use super::acks::AckWaiters;
 use super::checkpoint_turn::CheckpointTurn;
-use super::digests::{self, DigestChecker, PeerDigests};
+use super::digests::DigestChecker;
 use super::info_requests::InfoRequests;
 use super::settle::SentCall;
 
@@ -84,8 +80,6 @@ const FLAG_ALL_VOTERS: u8 = 2;
 const RUNS_SCRIPT: u8 = 1;
 const LEADS_WITHOUT_QUORUM: u8 = 2;
 
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Sends and serves the RPCs between nodes. Lives on the Raft core, the thread that runs Raft.
 pub struct Rpc {
     /// Puts this node's commands into log order.
@@ -93,6 +87,7 @@ pub struct Rpc {
     pub group: Group,
     pub transport: Transport,
     pub digests: Rc<DigestChecker>,
+    pub is_diff_running: Cell<bool>,
     pub acks: Rc<AckWaiters>,
     /// Exchanges pub/sub messages with other nodes.
     pub relay: Rc<Relay>,
@@ -356,56 +351,6 @@ impl Rpc {
                 Err(_) => Bytes::from_static(&[STATUS_UNKNOWN]),
             }
         })
-    }
-
-    /// Asks the other members for their digests and compares them with this node's.
-    pub async fn compare_digests(self: Rc<Self>) {
-        let request = self.digests.encode_request();
-        let state = self.group.state();
-        let name = |member: &Member| format!("node {} ({})", member.id, member.address);
-        let reachable = state
-            .members
-            .iter()
-            .filter(|member_state| member_state.is_reachable);
-        let others = reachable.filter(|member_state| {
-            member_state.member.id != state.node_id && !member_state.member.is_witness
-        });
-        let query = async |other: &MemberState| -> Option<PeerDigests> {
-            let to = other.member.address.parse().ok()?;
-            let call = self.transport.call(&to, request.clone());
-            let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
-            // Ignore a peer that a split has moved: its log indexes belong to another group.
-            let response =
-                parse_ok(&response).filter(|_| self.group.replicates_to(other.member.id))?;
-            let samples = digests::decode_samples(response)?;
-            let name = name(&other.member);
-            Some(PeerDigests { name, samples })
-        };
-        let peers = futures::future::join_all(others.map(query)).await;
-        let peers: Vec<PeerDigests> = peers.into_iter().flatten().collect();
-        let local = state
-            .members
-            .iter()
-            .find(|member_state| member_state.member.id == state.node_id);
-        let local = local.map_or(String::new(), |local| name(&local.member));
-        self.digests.finish_comparison(&local, &peers);
-    }
-
-    /// Fetches all digest samples that a node retains.
-    pub async fn fetch_digests(&self, node: &NodeAddress) -> Option<Vec<digests::DigestSample>> {
-        let call = self
-            .transport
-            .call(node, digests::encode_all_samples_request());
-        let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
-        digests::decode_samples(parse_ok(&response)?)
-    }
-
-    pub fn handle_digests(&self, payload: &[u8]) -> Bytes {
-        let mut response = BytesMut::from(&[OK][..]);
-        match self.digests.handle_request(payload, &mut response) {
-            Some(()) => response.freeze(),
-            None => error("unsupported digest version"),
-        }
     }
 
     /// Handles a `ForwardWritesPipelined` request.

@@ -104,7 +104,7 @@ pub struct ClusterCounters {
 pub struct DigestView {
     /// The last index at which all responding members had equal digests; `None` before the first comparison.
     pub agreed_index: Option<u64>,
-    /// A description of the first mismatch, with its log index and the digests. Stays set until this node restarts.
+    /// A description of the first mismatch, with its log index and the digests. Stays set until the repair.
     pub mismatch: Option<String>,
 }
 

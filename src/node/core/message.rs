@@ -18,7 +18,7 @@ use crate::data::keyspace::{VictimSearch, Victims};
 use crate::features::eventual;
 use crate::features::pubsub;
 use crate::features::tracking;
-use crate::node::cluster::digests::DigestSample;
+use crate::node::cluster::digests::{DigestSample, Listing};
 use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, Routes};
 use crate::node::order::proxy::ProxyReplies;
@@ -58,6 +58,8 @@ pub enum Message {
     /// To the Raft core: a shard's contribution to the data checksum that replicas compare, and the microseconds spent
     /// computing it.
     ShardDigest(DigestSample, u64),
+    /// To the Raft core: a shard's digest of each key in a slice.
+    ShardListing(Box<Listing>),
     /// From the Raft core: all entries that were in the log at startup have been handed to the shards.
     ReplayDelivered,
     /// To the Raft core: the sender's shard has applied the replayed log.

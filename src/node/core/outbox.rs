@@ -18,13 +18,13 @@ use crate::command::{
     ChangeOrigin, Fanout, Flags, Listener, LongScript, PermissionDenial, Spec, mutation,
 };
 use crate::data::acl::User;
-use crate::data::keyspace::{Change, Event, EventSet, ScanOrderRange};
+use crate::data::keyspace::{Change, Event, EventSet, KeyDigest, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::features::changes::ChangeBuffer;
 use crate::features::pubsub::{PubSub, for_each_change_feed_record};
 use crate::features::tracking::{self, ClientRef, Tracking};
 use crate::net::resp::{Args, CommandCost, Error, Reply, encode_bulk, request_bytes_bound};
-use crate::node::cluster::digests::DigestSample;
+use crate::node::cluster::digests::{DigestSample, Listing};
 use crate::node::groups::events::EventKind;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
@@ -576,6 +576,11 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         let raft_core = self.outbox.layout.raft_core;
         self.outbox
             .send(raft_core, Message::ShardDigest(part, elapsed_us));
+    }
+
+    fn report_key_digests(&mut self, index: u64, slice: ScanOrderRange, keys: Vec<KeyDigest>) {
+        let listing = Message::ShardListing(Box::new(Listing { index, slice, keys }));
+        self.outbox.send(self.outbox.layout.raft_core, listing);
     }
 
     #[inline]

@@ -111,6 +111,10 @@ pub enum CoreRequest {
     ChangeCluster(ClusterChange),
     /// Raft core: run `RAFT MOVE`, `RETIRE` or `SLOTSIZES`.
     Move(crate::node::groups::moves::MoveCommand),
+    /// Raft core: run `RAFT DIFF` for this many keys, and encode its reply.
+    Diff(u64, crate::net::resp::Protocol),
+    /// Raft core: run `RAFT CLEARALARM`.
+    ClearAlarm,
     /// Raft core: count the keys of all groups.
     CountKeys {
         may_wait: bool,

@@ -13,6 +13,7 @@ use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY};
 use crate::command::mutation;
 use crate::data::keyspace::PREFETCH_BATCH_LEN;
 use crate::net::resp::{Error, encode, encode_error};
+use crate::node::cluster::digests::Listing;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
@@ -298,9 +299,10 @@ impl Engine {
             }
             Message::ShardDigest(part, elapsed_us) => {
                 if let Some(raft) = &self.raft {
-                    raft.digests.add_shard_digest(part, elapsed_us);
+                    raft.on_shard_digest(part, elapsed_us);
                 }
             }
+            Message::ShardListing(listing) => self.on_shard_listing(*listing),
             Message::Request(request_id, request) if self.must_postpone(&request) => {
                 self.scatter_gather
                     .postponed_requests
@@ -358,6 +360,12 @@ impl Engine {
         match response {
             CoreResponse::Refused(error) => CoreResponse::Refused(self.refusal_error(&error.0)),
             other => other,
+        }
+    }
+
+    fn on_shard_listing(&self, listing: Listing) {
+        if let Some(raft) = &self.raft {
+            raft.digests.listings.add_shard_listing(listing);
         }
     }
 

@@ -309,7 +309,8 @@ fn persistent_state(
 /// Decodes the commands in a log entry that commit or abort the split of a Raft group, in order.
 pub fn decode_split_decisions(payload: &[u8]) -> Vec<(SplitAttempt, SplitDecision)> {
     let (mut found, mut spans) = (Vec::new(), Vec::new());
-    for (_, range) in entry::decode_batches(payload).unwrap_or_default() {
+    let batches = entry::decode_batches(payload).into_iter().flatten();
+    for (_, range) in batches.filter(|(id, _)| id.node != entry::DIGEST_REQUEST_NODE_ID) {
         let mut rest = &payload[range];
         while let Some(head) = mutation::parse_header(rest) {
             if let (COMMIT_SPLIT_ID | ABORT_SPLIT_ID, Some(args)) =

@@ -116,7 +116,7 @@ impl Engine {
         if self.has_quorum() || referrals.last_leader_ms.get().is_none() {
             referrals.last_leader_ms.set(Some(clock::monotonic_ms()));
         }
-        let has_data = !self.is_loading() && !self.admission.is_witness();
+        let has_data = !self.is_loading() && !self.admission.is_witness() && !self.is_quarantined();
         let is_up = self.startup.is_serving && self.status.raft.role != RaftRole::Down;
         referrals.is_serving.set(has_data && is_up);
     }

@@ -21,6 +21,7 @@ use crate::base::slot::{SLOTS, SlotRange};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, SplitAttempt, version};
 use crate::command::group_split::MEASURE_SLOT_SIZES_ID;
+use crate::data::keyspace::DigestRequest;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::membership::Partitioner;
@@ -226,7 +227,7 @@ impl Groups {
         }
         while let Some(slice) = walk.current_slice() {
             let index = rpc.sequencer.position().index;
-            rpc.sequencer.request_digest(slice);
+            rpc.sequencer.request_digest(DigestRequest::Sum(slice));
             let find_sample = || rpc.digests.sample_after(index, slice);
             self.wait_until(SPLIT_WAIT_MS, || {
                 find_sample().is_some() || !self.is_leader_with_quorum()

@@ -69,7 +69,7 @@ kinds! {
     CHECKPOINT_FAILED = "checkpoint_failed", Degraded, "Remove the cause that its log names, and run BGSAVE on it.";
     MEMORY_FULL = "memory_full", Degraded, "Raise maxmemory, delete keys, or choose another maxmemory-policy.";
     DIVERGENCE = "divergence", Degraded,
-        "Find the node that differs with RAFT DIGEST, and start it with an empty directory.";
+        "See the keys with RAFT DIFF, then start the node that differs with an empty directory.";
     CLOCK_SKEW = "clock_skew", Degraded, "Synchronize the clocks, for example with NTP.";
     VOTE_WITHHELD = "vote_withheld", Degraded, "Start all voters, and wait until it has caught up.";
     BACKUP_FAILED = "backup_failed", Degraded, "Check its access to backup-dir; it retries by itself.";

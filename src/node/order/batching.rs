@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS};
-use crate::data::keyspace::ScanOrderRange;
+use crate::data::keyspace::DigestRequest;
 
 use super::entry::{self, BatchId, EntryWriter};
 use super::eviction::Eviction;
@@ -29,8 +29,10 @@ pub struct Batcher {
     forwarded_batches: VecDeque<ForwardedBatch>,
     /// Forwarded batches take priority in the next entry, if the local and forwarded batches do not all fit.
     forwarded_has_priority: bool,
-    /// The next entry asks all replicas to checksum the keys in this key hash range.
-    digest_range: Option<ScanOrderRange>,
+    /// The digests to request, one in each entry.
+    digest_requests: VecDeque<DigestRequest>,
+    /// The confirmed digests that the next entry records, encoded.
+    confirmed_digests: Vec<u8>,
     /// Until this monotonic time, entries that contain no client write skip the fsync, because a client has recently
     /// written without fsync.
     unsynced_until_ms: u64,
@@ -80,8 +82,24 @@ impl Batcher {
         });
     }
 
-    pub fn request_digest(&mut self, slice: ScanOrderRange) {
-        self.digest_range = Some(slice);
+    pub fn request_digest(&mut self, request: DigestRequest) {
+        if !self.digest_requests.contains(&request) {
+            self.digest_requests.push_back(request);
+        }
+    }
+
+    pub fn log_digests(&mut self, encoded: &[u8]) {
+        self.confirmed_digests.extend_from_slice(encoded);
+    }
+
+    /// Drops the digest work of a term that has ended.
+    pub fn clear_digests(&mut self) {
+        self.digest_requests.clear();
+        self.confirmed_digests.clear();
+    }
+
+    fn has_digest_batch(&self) -> bool {
+        !self.digest_requests.is_empty() || !self.confirmed_digests.is_empty()
     }
 
     /// Requests an fsync for a batch of internal writes, such as expiry, unless a client has recently written without
@@ -123,7 +141,7 @@ impl Batcher {
         let evictions =
             eviction.take_evictions(selection.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
         let is_single = selection.batches == 1 && self.forwarded_batches.is_empty();
-        if is_single && self.digest_range.is_none() && evictions.is_empty() {
+        if is_single && !self.has_digest_batch() && evictions.is_empty() {
             let now_ms = clock::now_ms();
             let (payload, sync) = queue.build_single_batch_entry(&selection, tag, now_ms, seed)?;
             return Some(BuiltEntry {
@@ -144,9 +162,8 @@ impl Batcher {
             BatchSelection::default()
         };
         self.forwarded_has_priority = !self.forwarded_has_priority;
-        let digest = self.digest_range.take();
         let batch_count = taken.len() + selection.batches;
-        if batch_count == 0 && digest.is_none() && evictions.is_empty() {
+        if batch_count == 0 && !self.has_digest_batch() && evictions.is_empty() {
             return None;
         }
         let bytes = evictions.len() + forwarded_bytes + selection.bytes;
@@ -162,12 +179,13 @@ impl Batcher {
         }
         sync |= queue.write_batches(&selection, &mut writer).0;
         sync |= batch_count == 0 && self.should_sync_internal_entry(context.monotonic_ms);
-        if let Some(slice) = digest {
+        if self.has_digest_batch() {
+            let request = self.digest_requests.pop_front();
             let id = BatchId {
                 node: entry::DIGEST_REQUEST_NODE_ID,
-                number: slice.to_u64(),
+                number: request.map_or(entry::NO_DIGEST_REQUEST, DigestRequest::to_u64),
             };
-            writer.push(id, &[]);
+            writer.push(id, &std::mem::take(&mut self.confirmed_digests));
         }
         let payload = writer.finish(clock::now_ms(), seed);
         let batches_before = responders.len() + !evictions.is_empty() as usize;

@@ -10,8 +10,9 @@
 //! | .. | for each batch: node id (8), batch number (8), length (4), then commands encoded by `command::mutation` |
 //!
 //! All numbers are little-endian. Node id and batch number identify a batch: the node that accepted it replies to its
-//! clients when it applies the batch. Two node ids are reserved. A batch with node id 0 has no commands, and its batch
-//! number encodes a key hash range that the replicas checksum after applying the entry. A batch with node id 2^64-1
+//! clients when it applies the batch. Two node ids are reserved. A batch with node id 0 has no commands. Its batch
+//! number encodes what the replicas checksum after applying the entry (`DigestRequest`), or is 2^64-1 for nothing. From
+//! cluster version 4 on, its bytes are the confirmed digests of earlier requests. A batch with node id 2^64-1
 //! holds the leader's internal commands, such as evictions, and gets no replies. An empty batch of any other node is a
 //! fence (`forward`). From cluster version 3 on, a batch's commands may start with a marker (`call_id`).
 
@@ -37,9 +38,11 @@ const BATCH_HEADER_BYTES: usize = 20;
 /// can become an entry without being copied.
 pub const RESERVED_HEADER_BYTES: usize = ENTRY_HEADER_BYTES + BATCH_HEADER_BYTES;
 
-/// The reserved node id of a batch that asks replicas to checksum a key hash range after applying the entry. The batch
-/// number encodes the range.
+/// The reserved node id of a batch that requests a digest, or records confirmed ones.
 pub const DIGEST_REQUEST_NODE_ID: u64 = 0;
+
+/// The number of such a batch if it requests nothing.
+pub const NO_DIGEST_REQUEST: u64 = u64::MAX;
 
 /// The reserved id of a batch with the leader's internal commands. A batch of evictions comes first in its entry.
 pub const LEADER_BATCH_ID: BatchId = BatchId {

@@ -1,7 +1,7 @@
 //! Proxying: the leader serves the clients of a follower that cannot serve them itself.
 //!
 //! A follower normally replies from its own shards as it applies the log. With a full disk it applies nothing new, and
-//! after an outage it has a long backlog. It then sends its clients' requests to the leader, one RPC (*call*) at a
+//! after an outage it has a long backlog, and in quarantine its data is wrong. It then sends its clients' requests to the leader, one RPC (*call*) at a
 //! time, and relays the replies. This module chooses the batches, `sender` tracks the call, and `proxied` is the
 //! leader's side. A *batch* is one core's commands from one event loop iteration.
 //!
@@ -242,7 +242,12 @@ impl Proxy {
 pub(super) fn must_proxy(role: RaftRole, degraded: Option<&Unavailable>) -> bool {
     let cannot_apply = matches!(
         degraded,
-        Some(Unavailable::DiskFull(_) | Unavailable::Busy(_) | Unavailable::Loading)
+        Some(
+            Unavailable::DiskFull(_)
+                | Unavailable::Busy(_)
+                | Unavailable::Loading
+                | Unavailable::Diverged
+        )
     );
     matches!(role, RaftRole::Follower { .. }) && cannot_apply
 }

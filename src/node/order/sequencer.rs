@@ -53,7 +53,7 @@ use crate::base::error::Unavailable;
 use crate::base::limits::LEADER_REQUEST_RETRY_MS;
 use crate::command::Rng;
 use crate::command::lua;
-use crate::data::keyspace::{ScanOrderRange, VictimSearch, Victims};
+use crate::data::keyspace::{DigestRequest, VictimSearch, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{SplitStep, group_of};
 use crate::rt::Parker;
@@ -131,6 +131,7 @@ struct ApplyProgress {
     last_number_at_stamp: u64,
     /// Index of the last entry that had batches.
     last_command_index: u64,
+    logged_digests: Vec<u8>,
     /// Batches whose replies wait for every voter, with their entries.
     awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
 }
@@ -265,14 +266,25 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Makes the next entry tell each replica to checksum the key hash range `slice`. That entry is proposed even
-    /// without batches.
-    pub fn request_digest(&self, slice: ScanOrderRange) {
+    /// Makes an entry tell each replica to compute a digest. That entry is proposed even without batches.
+    pub fn request_digest(&self, request: DigestRequest) {
         let mut state = self.state.borrow_mut();
-        state.batcher.request_digest(slice);
+        state.batcher.request_digest(request);
         state.schedule.needs_poll = true;
-        drop(state);
         self.parker.notify();
+    }
+
+    /// Makes the next entry record confirmed digests. That entry is proposed even without batches.
+    pub fn log_digests(&self, encoded: &[u8]) {
+        let mut state = self.state.borrow_mut();
+        state.batcher.log_digests(encoded);
+        state.schedule.needs_poll = true;
+        self.parker.notify();
+    }
+
+    /// Takes the confirmed digests of the entries that were applied since the last call.
+    pub fn take_logged_digests(&self) -> Vec<u8> {
+        std::mem::take(&mut self.state.borrow_mut().applied.logged_digests)
     }
 
     /// Index of the last entry with batches.
@@ -402,6 +414,9 @@ impl Sequencer {
     #[inline]
     pub fn victim_bytes_wanted(&self) -> Option<u64> {
         let mut state = self.state.borrow_mut();
+        if state.is_quarantined() {
+            return None;
+        }
         state.schedule.needs_poll |= state.eviction.needs_eviction_entry();
         state.eviction.candidate_bytes_wanted(clock::monotonic_ms)
     }
@@ -595,7 +610,7 @@ impl SequencerState {
             term: self.raft_status.term,
             seed: self.rng.next_u64(),
             monotonic_ms: self.schedule.polled_ms,
-            is_admission_paused: self.is_admission_paused(),
+            is_admission_paused: self.is_admission_paused() || self.is_quarantined(),
         };
         self.batcher
             .build_entry(&mut self.queue, &mut self.eviction, context)
@@ -607,6 +622,12 @@ impl SequencerState {
         self.admission_gate.holds_batches(term)
     }
 
+    /// Whether this node's batches must wait until it can proxy them, because its own data is wrong.
+    #[inline]
+    fn is_quarantined(&self) -> bool {
+        matches!(self.degraded_reason, Some(Unavailable::Diverged))
+    }
+
     fn on_committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
         self.timeouts.on_quorum();
         let (mut batches, mut digest, mut answered) = (Vec::new(), None, 0);
@@ -615,7 +636,8 @@ impl SequencerState {
                 batches.reserve(found.len());
                 for (id, mut commands) in found {
                     if id.node == entry::DIGEST_REQUEST_NODE_ID {
-                        digest = ScanOrderRange::from_u64(id.number);
+                        digest = DigestRequest::from_u64(id.number);
+                        self.applied.logged_digests.extend(&payload[commands]);
                         continue;
                     }
                     let mut origin = if id.node == self.queue.node() {
@@ -763,6 +785,7 @@ impl SequencerState {
     /// entry of a newer term is applied, and reads request a new index.
     fn on_new_term(&mut self) {
         self.timeouts.on_quorum();
+        self.batcher.clear_digests();
         self.forwarder.abandon(&mut self.queue);
         // The new term's first entry may already be applied, in which case the batches can be requeued now.
         self.requeue_batches_in_doubt(self.applied.position.term);

@@ -160,7 +160,7 @@ impl Timeouts {
         now_ms: u64,
     ) {
         let unsent_timeout_ms = match degraded {
-            None => BATCH_TIMEOUT_MS,
+            None | Some(Unavailable::Diverged) => BATCH_TIMEOUT_MS,
             Some(Unavailable::Poisoned(_)) => 0,
             Some(_) if must_proxy(role, degraded) => BATCH_TIMEOUT_MS,
             Some(_) => DEGRADED_TIMEOUT_MS,

@@ -4,6 +4,7 @@
 //!   that it cannot append to its own log, so it proxies its clients' requests to the leader: see `order::proxy`.
 //! - Disk stalled. A cluster member handles this like a full disk; a single node just waits.
 //! - Catching up after downtime or a full disk. The node proxies its clients' requests to the leader.
+//! - Quarantine: see `quarantine.rs`.
 //! - Log failure: see [`Group::failure`].
 
 use std::cell::Cell;
@@ -155,6 +156,9 @@ impl RaftCore {
         if self.group.is_witness() {
             return Some(Unavailable::Witness);
         }
+        if self.is_quarantined() {
+            return Some(Unavailable::Diverged);
+        }
         if let Some(reason) = self.log.disk_full_reason() {
             return Some(Unavailable::DiskFull(reason));
         }
@@ -164,11 +168,12 @@ impl RaftCore {
         self.health.is_loading().then_some(Unavailable::Loading)
     }
 
-    /// Gives up leadership while the disk is full or stalled. Called about ten times a second.
-    pub fn check_disk(&self) {
+    /// Gives up leadership while the disk is full or stalled, and in quarantine. Called about ten times a second.
+    pub fn check_fitness_to_lead(&self) {
         let is_disk_full = self.log.disk_full_reason().is_some();
         let is_degraded = is_disk_full || self.group.is_disk_stalled();
-        self.group.set_declines_leadership(is_degraded);
+        let is_unfit = is_degraded || self.is_quarantined();
+        self.group.set_declines_leadership(is_unfit);
         match (
             self.health.is_disk_degraded.replace(is_degraded),
             is_degraded,
@@ -181,7 +186,7 @@ impl RaftCore {
             _ => {}
         }
         let leads = self.group.is_leader() && !self.is_standalone();
-        if !is_degraded || !leads || self.health.is_transferring_leadership.replace(true) {
+        if !is_unfit || !leads || self.health.is_transferring_leadership.replace(true) {
             return;
         }
         let (group, is_transferring_leadership) = (

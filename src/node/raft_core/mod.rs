@@ -25,6 +25,7 @@ mod install;
 mod lagging_tests;
 mod memory;
 mod migration;
+mod quarantine;
 mod recover;
 mod recover_group;
 mod reports;
@@ -87,6 +88,7 @@ use catalog::CatalogProposer;
 use degraded::NodeHealth;
 use disk_space::DiskSpace;
 use memory::MemoryLimits;
+use quarantine::Quarantine;
 use reports::OperatorWarnings;
 use script_memory::ScriptMemory;
 use start::peer_auth_settings;
@@ -110,6 +112,7 @@ pub struct RaftCore {
     /// `None` without `archive-dir`.
     pub archive: Option<Rc<ArchiveSource>>,
     pub digests: Rc<DigestChecker>,
+    quarantine: Quarantine,
     pub catalog_proposer: CatalogProposer,
     pub memory_limits: MemoryLimits,
     script_memory: ScriptMemory,
@@ -233,7 +236,8 @@ impl RaftCore {
             true => log_bytes_max.min(WITNESS_LOG_BYTES),
             false => log_bytes_max,
         });
-        self.check_disk();
+        self.update_quarantine();
+        self.check_fitness_to_lead();
         let are_votes_withheld =
             { self.cluster.as_ref() }.is_some_and(|one| one.are_votes_withheld());
         self.health.are_votes_withheld.set(are_votes_withheld);
@@ -292,6 +296,7 @@ impl RaftCore {
             is_memory_full,
             memory_limit_bytes: self.memory_limits.limit().0,
             clock_skew_ms: self.sequencer.clock_skew_ms(),
+            is_quarantined: self.is_quarantined(),
             withholds_vote: self.group.withholds_vote(),
             are_votes_withheld: self.health.are_votes_withheld.get(),
             is_removed: self
@@ -314,40 +319,6 @@ impl RaftCore {
         };
         let has_caught_up = self.health.is_caught_up_at(self.sequencer.position().index);
         self.sequencer.has_work() || self.is_replay_done.get() || has_caught_up || has_mail()
-    }
-
-    /// On a leader with followers: requests and compares checksums of the replicas' data when they are due, to detect
-    /// divergence. Called about ten times a second.
-    pub fn poll_digests(&self, prefix_bits_min: u8) {
-        let now_ms = clock::monotonic_ms();
-        let (raft_status, _) = self.sequencer.raft_status();
-        let active_leader = RaftRole::Leader { has_quorum: true };
-        let Some(cluster) = self
-            .cluster
-            .as_ref()
-            .filter(|_| raft_status.role == active_leader)
-        else {
-            return;
-        };
-        // During a split of the Raft group, the split task compares the digests itself, at a higher rate.
-        if self
-            .groups
-            .as_ref()
-            .is_some_and(|groups| groups.is_splitting())
-        {
-            return;
-        }
-        let (written, last) = (
-            self.sequencer.last_command_index(),
-            self.sequencer.position().index,
-        );
-        self.digests.limit_slice_size(prefix_bits_min);
-        if let Some(slice) = self.digests.next_due_slice(written, last, now_ms) {
-            self.sequencer.request_digest(slice);
-        }
-        if self.digests.start_comparison(now_ms) {
-            rt::spawn(cluster.rpc.clone().compare_digests());
-        }
     }
 
     /// Starts a checkpoint when the log has grown past `log_bytes_max`, or the disk is getting full. Called about ten
@@ -399,8 +370,7 @@ impl RaftCore {
             loading: self.health.is_loading(),
             entries_since_checkpoint: self
                 .sequencer
-                .position()
-                .index
+                .last_command_index()
                 .saturating_sub(status.last_index),
             checkpoint_started_ms: status.started_ms,
             is_aof_rewrite: self.state_machine.saves.is_aof_rewrite_running(),

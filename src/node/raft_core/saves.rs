@@ -190,6 +190,10 @@ impl CheckpointProvider for RaftCore {
         self.group.is_witness()
     }
 
+    fn is_quarantined(&self) -> bool {
+        RaftCore::is_quarantined(self)
+    }
+
     fn store(&self) -> Arc<Store> {
         self.state_machine.store.clone()
     }

@@ -54,6 +54,7 @@ use super::degraded::NodeHealth;
 use super::disk_space::DiskSpace;
 use super::memory::MemoryLimits;
 use super::migration::migrate;
+use super::quarantine::Quarantine;
 use super::reports::OperatorWarnings;
 use super::script_memory::ScriptMemory;
 use super::state_machine::StateMachine;
@@ -233,7 +234,8 @@ pub async fn start_raft_with_storage(
     let acks: Rc<_> = AckWaiters::new(group.clone(), log.clone(), transport.clone()).into();
     let discovery = start_discovery(config, &address)?;
     let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
-    let digests = Rc::new(DigestChecker::new(layout.shards));
+    let quarantine = Quarantine::load(meta.clone());
+    let digests = Rc::new(DigestChecker::new(shards, quarantine.stored_mark()));
     let dispatcher = transport.zip(address).map(|(transport, address)| {
         let rpc = new_rpc(&sequencer, &group, transport, &address, &digests, &acks);
         let cluster = Rc::new(Cluster {
@@ -271,6 +273,7 @@ pub async fn start_raft_with_storage(
         archive: None,
         cluster_id,
         digests,
+        quarantine,
         catalog_proposer,
         memory_limits: MemoryLimits::default(),
         script_memory: ScriptMemory::new(layout.shards),
@@ -319,6 +322,7 @@ impl RaftCore {
             rpc,
         )?;
         self.configure(config);
+        self.update_quarantine();
         self.spawn_periodic_sync();
         Ok(self)
     }
@@ -351,6 +355,7 @@ fn new_rpc(
         access_reports: AccessReports::default(),
         checkpoint_turn: CheckpointTurn::default(),
         digests: digests.clone(),
+        is_diff_running: Cell::new(false),
         acks: acks.clone(),
         reads_by_lease: Cell::new(false),
         leaving_learners: RefCell::default(),

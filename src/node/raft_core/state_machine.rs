@@ -13,7 +13,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::StreamExt;
 
 use crate::base::clock;
-use crate::base::error::Unavailable;
+use crate::base::error::{DIVERGED_MESSAGE, Unavailable};
 use crate::base::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::groups::{GROUP_MAP_KEY, load_stored_map};
@@ -60,6 +60,8 @@ pub struct StateMachine {
     timers: Rc<StageTimers>,
     /// This node is a witness: it stores no data, so only a checkpoint's log position matters.
     pub is_witness: Cell<bool>,
+    /// Set in quarantine, so that no other member installs this node's data.
+    pub(super) withholds_checkpoint: Cell<bool>,
     /// The log, which must be durable up to a checkpoint's index before that checkpoint completes. `None` on a witness,
     /// whose checkpoints may be ahead of its log.
     log: Option<Weak<dyn Log>>,
@@ -126,6 +128,7 @@ impl StateMachine {
             status: RefCell::new(status),
             timers,
             is_witness: Cell::new(false),
+            withholds_checkpoint: Cell::new(false),
             log: None,
         }
     }
@@ -481,14 +484,19 @@ impl Applier for StateMachine {
     }
 
     fn export_checkpoint(&self) -> Option<(CheckpointMeta, CheckpointChunks)> {
-        let Some((meta, chunks)) = self.store.export() else {
-            // The store is closed after a disk error. Return a stream that fails rather than `None`: openraft retries a
-            // failed transfer, but stops if it finds no checkpoint.
-            let closed = Err(io::Error::other("the checkpoint store is being reopened"));
-            return Some((
-                self.checkpoint()?,
-                futures::stream::iter([closed]).boxed_local(),
-            ));
+        let (exported, reason) = match self.withholds_checkpoint.get() {
+            true => (None, DIVERGED_MESSAGE),
+            // The store is closed after a disk error.
+            false => (
+                self.store.export(),
+                "the checkpoint store is being reopened",
+            ),
+        };
+        let Some((meta, chunks)) = exported else {
+            // Return a stream that fails rather than `None`: openraft retries a failed transfer, but stops if it finds no
+            // checkpoint.
+            let failed = futures::stream::iter([Err(io::Error::other(reason))]);
+            return Some((self.checkpoint()?, failed.boxed_local()));
         };
         Some((meta_of(&meta.origin), chunks.boxed_local()))
     }

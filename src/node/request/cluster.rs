@@ -1,8 +1,10 @@
 //! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the core that runs Raft or the core that owns a shard.
 
+use crate::base::error::Unavailable;
+use crate::base::limits::{DIFF_KEYS_DEFAULT, DIFF_KEYS_MAX};
 use crate::base::slot::{Placement, SLOTS, shard_of, slot_of};
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::net::resp::{Error, Reply, parse_int};
+use crate::net::resp::{Error, Protocol, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
 use crate::node::cluster::view::ClusterChange;
 use crate::node::core::engine::Engine;
@@ -13,6 +15,8 @@ use crate::node::raft_core::{RaftCore, SaveKind};
 use crate::rt;
 
 use super::handlers::SessionHandlers;
+
+const NO_PEER_PORT: Error = Error::from_static("ERR this node has no peer port: set peer-port");
 
 /// Builds a handler that builds its reply from this node's view of the cluster. With `Members` as the second argument,
 /// the leader is first asked which members are reachable.
@@ -61,6 +65,15 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("raft|peers", cluster_view_handler!(RaftPeers, Members)),
     ("raftpeers", cluster_view_handler!(RaftPeers, Members)),
     ("raft|digest", cluster_view_handler!(RaftDigest)),
+    ("raft|diff", diff),
+    ("raft|clearalarm", |engine, client, request| {
+        engine.query_raft_core(
+            client,
+            request.id,
+            CoreRequest::ClearAlarm,
+            Continuation::Done,
+        )
+    }),
     ("raft|snapshot", snapshot),
     ("raftsnapshot", snapshot),
     ("raft|addpeer", change_cluster),
@@ -118,6 +131,42 @@ fn replicas(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     query_shards(engine, client, request.id, query)
 }
 
+/// `RAFT DIFF [COUNT count]`
+fn diff(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let args = request.args;
+    let keys_max = match args.len() {
+        2 => Ok(DIFF_KEYS_DEFAULT),
+        4 if args.is(2, "count") => parse_int(args.get(3))
+            .and_then(|count| u64::try_from(count).ok())
+            .filter(|count| (1..=DIFF_KEYS_MAX).contains(count))
+            .ok_or_else(|| Error::new(format!("ERR COUNT must be 1 to {DIFF_KEYS_MAX}"))),
+        _ => Err(Error::SYNTAX),
+    };
+    match keys_max {
+        Ok(keys_max) => {
+            let core_request = CoreRequest::Diff(keys_max, client.session.protocol);
+            engine.query_raft_core(client, request.id, core_request, Continuation::Status)
+        }
+        Err(error) => engine.refuse(client, error),
+    }
+}
+
+pub(super) fn spawn_diff(
+    raft: &RaftCore,
+    keys_max: u64,
+    protocol: Protocol,
+    respond: impl FnOnce(CoreResponse) + 'static,
+) {
+    let rpc = raft.cluster.as_ref().map(|cluster| cluster.rpc.clone());
+    rt::spawn(async move {
+        let result = match rpc {
+            Some(rpc) => rpc.diff(keys_max, protocol).await,
+            None => Err(NO_PEER_PORT),
+        };
+        respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));
+    });
+}
+
 /// `RAFT SNAPSHOT`
 fn snapshot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let core_request = CoreRequest::Checkpoint(SaveKind::Queued);
@@ -153,9 +202,7 @@ pub(super) fn spawn_cluster_change(
     rt::spawn(async move {
         let result = match cluster {
             Some(cluster) => cluster.request_membership_change(&change).await,
-            None => Err(Error::from_static(
-                "ERR this node has no peer port: set peer-port",
-            )),
+            None => Err(NO_PEER_PORT),
         };
         respond(CoreResponse::from_result(result));
     });
@@ -184,9 +231,7 @@ pub(super) fn spawn_move_command(
     rt::spawn(async move {
         let result = match groups {
             Some(groups) => groups.run_move_command(command).await,
-            None => Err(Error::from_static(
-                "ERR this node has no peer port: set peer-port",
-            )),
+            None => Err(NO_PEER_PORT),
         };
         respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));
     });
@@ -221,6 +266,9 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
         }
         engine.forward(client, request, Placement::AllSlots, (false, None));
         return Flow::Continue;
+    }
+    if engine.status.degraded.is_quarantined {
+        return engine.refuse(client, Unavailable::Diverged.into());
     }
     let core_request = CoreRequest::SlotKeys {
         db: client.session.db,

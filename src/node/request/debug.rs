@@ -124,17 +124,18 @@ fn run_internal(
     id: u16,
     args: Args<'_>,
 ) -> Flow {
-    match by_id(id) {
-        Some(spec) => engine.route(
-            client,
-            Request {
-                spec,
-                args,
-                ..request
-            },
-            None,
-        ),
-        None => reply_now(client, Err(Error::SYNTAX)),
+    let Some(spec) = by_id(id) else {
+        return reply_now(client, Err(Error::SYNTAX));
+    };
+    let request = Request {
+        spec,
+        args,
+        ..request
+    };
+    // An operator inspects a quarantined node to see how it differs, so the leader's data would mislead.
+    match engine.status.degraded.is_quarantined {
+        true => engine.read_own_data(client, request),
+        false => engine.route(client, request, None),
     }
 }
 

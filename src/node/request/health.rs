@@ -86,7 +86,8 @@ impl Engine {
         let cluster = raft.cluster.as_ref();
         let is_stopping = cluster.is_some_and(|cluster| cluster.referrals.is_stopping.get());
         let may_vote = raft.is_standalone() || raft.group.is_voting();
-        let is_ready = raft.health.has_caught_up() && may_vote && !is_stopping;
+        let is_ready =
+            raft.health.has_caught_up() && may_vote && !is_stopping && !raft.is_quarantined();
         let checkpoint = raft.state_machine.store.newest();
         let lock_holders = self
             .groups()

@@ -7,7 +7,7 @@
 use crate::base::clock;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, encode_client_command};
-use crate::command::{Group, KeyMisses, RERUN, Spec, run_read};
+use crate::command::{Group, KeyMisses, RERUN, Spec, mutation, run_read};
 use crate::data::keyspace::Event;
 use crate::features::pubsub::Scripts;
 use crate::features::tracking::ClientRef;
@@ -194,8 +194,8 @@ impl Engine {
     fn is_fresh_enough(&self, client: &Client) -> bool {
         let role = self.status.raft.role;
         match self.consistency_of(client) {
+            _ if self.status.degraded.is_quarantined => false,
             Consistency::Stale => true,
-
             Consistency::Bounded(ms) => {
                 let fresh_ms = self.status.fresh_as_of_ms;
                 fresh_ms > 0 && clock::monotonic_ms().saturating_sub(fresh_ms) <= u64::from(ms)
@@ -256,6 +256,25 @@ impl Engine {
         self.writes.push_read(caller, after_batch, |reads| {
             encode_client_command(client, &self.catalog, reads, (command, slot, db), args);
         });
+    }
+
+    /// Runs a read on this node's shards as they are, whatever the connection's consistency level.
+    pub(super) fn read_own_data(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { id, spec, args } = request;
+        if !self.has_capacity()
+            || client.has_ordered_request_in_flight()
+            || client.has_remote_request_in_flight()
+        {
+            return Flow::Retry;
+        }
+        client.read_window.start();
+        let seq = client.reserve_immediate_read();
+        let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
+        let caller = self.ordered_read_caller(client, id, seq);
+        self.writes.push_read(caller, false, |reads| {
+            encode_client_command(client, &self.catalog, reads, header, args);
+        });
+        Flow::Continue
     }
 
     /// Reserves the reply to a read in log order. Returns its caller, and whether it must run after the current batch.

@@ -16,10 +16,11 @@ use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultGuarantees, Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::core::slot_scan::SlotScan;
+use crate::psync::CheckpointProvider;
 use crate::rt;
 use crate::shard::UnblockReason;
 
-use super::cluster::{spawn_cluster_change, spawn_move_command};
+use super::cluster::{spawn_cluster_change, spawn_diff, spawn_move_command};
 use super::{save, script, sentinel};
 
 impl Engine {
@@ -29,6 +30,10 @@ impl Engine {
         self.raft.as_ref().is_some_and(|raft| {
             raft.health.is_loading() || !(raft.is_standalone() || self.catalog.is_initialized())
         })
+    }
+
+    pub fn is_quarantined(&self) -> bool {
+        self.status.degraded.is_quarantined
     }
 
     /// Handles a scatter-gather request from core `origin_core`.
@@ -201,6 +206,8 @@ impl Engine {
             | CoreRequest::Sync(_)
             | CoreRequest::ChangeCluster(_)
             | CoreRequest::Move(_)
+            | CoreRequest::Diff(..)
+            | CoreRequest::ClearAlarm
             | CoreRequest::CountKeys { .. }
             | CoreRequest::PeerSubscriptions(_) => {
                 return self.spawn_request_task(origin_core, request_id, request, clients);
@@ -307,6 +314,18 @@ impl Engine {
             CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),
             CoreRequest::ChangeCluster(change) => spawn_cluster_change(raft, &change, respond),
             CoreRequest::Move(command) => spawn_move_command(raft, command, respond),
+            CoreRequest::Diff(keys_max, protocol) => spawn_diff(raft, keys_max, protocol, respond),
+            CoreRequest::ClearAlarm => {
+                raft.clear_mark();
+                CheckpointProvider::save(raft, move |result| {
+                    let failed = |reason| {
+                        Error::new(format!(
+                            "ERR the alarm is cleared, but may return at a restart: {reason}"
+                        ))
+                    };
+                    respond(CoreResponse::from_result(result.map_err(failed)));
+                });
+            }
             CoreRequest::CountKeys { may_wait } => {
                 super::scope::spawn_key_count(raft, may_wait, respond)
             }

@@ -132,6 +132,21 @@ impl Restore<'_> {
         // A transaction's decider has a higher id than its participants.
         for cut in self.plan.cuts.iter().rev() {
             let state = self.replay_group(cut)?;
+            // A skipped script explains a later difference.
+            let skipped = self
+                .options
+                .skipped_scripts
+                .filter(|(group, _)| *group == cut.group());
+            let mark = state
+                .mark
+                .filter(|mark| skipped.is_none_or(|(_, index)| mark.logged.index < index));
+            self.summary.omissions.extend(mark.map(|mark| {
+                format!(
+                    "the data that group {} had: its replay differs {}",
+                    cut.group(),
+                    mark.describe("this replay")
+                )
+            }));
             // The cut lies before the group's split.
             if state.catalog.group_id() != cut.group() {
                 continue;

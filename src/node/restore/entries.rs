@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::command::mutation::{self, MutationHeader, Trailer};
 use crate::command::{cross_group, may_run_scripts};
+use crate::data::keyspace::DigestRequest;
 use crate::node::order::call_id::CallMarker;
 use crate::node::order::entry;
 use crate::raft::{Committed, EntryDecoder, group_of};
@@ -17,13 +18,21 @@ pub struct ArchivedEntry {
     pub(super) payload: Bytes,
     /// The commands of each batch.
     pub(super) batches: Vec<Range<usize>>,
+    pub(super) digest_request: Option<DigestRequest>,
+    /// The confirmed digests of earlier requests.
+    pub(super) logged_digests: Range<usize>,
 }
 
 impl ArchivedEntry {
     pub(super) fn decode(index: u64, payload: Bytes) -> Result<ArchivedEntry, String> {
         let batches = entry::decode_batches(&payload);
-        let batches = batches
+        let mut batches = batches
             .ok_or_else(|| format!("entry {index} has an unknown format: use a later release"))?;
+        let digests = batches.pop_if(|(id, _)| id.node == entry::DIGEST_REQUEST_NODE_ID);
+        let (request, logged_digests) = digests
+            .map_or((entry::NO_DIGEST_REQUEST, 0..0), |(id, bytes)| {
+                (id.number, bytes)
+            });
         let without_marker = |(_, commands): (_, Range<usize>)| {
             commands.start
                 + CallMarker::decode(&payload[commands.clone()]).map_or(0, |(_, length)| length)
@@ -37,6 +46,9 @@ impl ArchivedEntry {
                 .map(without_marker)
                 .filter(|commands| !commands.is_empty())
                 .collect(),
+            digest_request: DigestRequest::from_u64(request)
+                .filter(|request| matches!(request, DigestRequest::Sum(_))),
+            logged_digests,
             payload,
         })
     }

@@ -17,6 +17,7 @@ use crate::data::keyspace::{Keyspace, ScanOrderRange};
 use crate::data::value::chunk::{ChunkReader, Record, start_chunk};
 use crate::data::value::{DeserializeError, Digest};
 use crate::net::resp::{Args, Reply};
+use crate::node::cluster::digests::{DigestSample, Mark, OwnSamples};
 use crate::node::order::entry;
 use crate::node::raft_core::KEY_HASH_SEED;
 use crate::shard::{
@@ -43,6 +44,8 @@ type Acknowledgement = Result<usize, String>;
 pub struct GroupState {
     pub keyspaces: Vec<Keyspace>,
     pub catalog: Arc<Catalog>,
+    /// The first digest of the replay that differs from the logged one.
+    pub mark: Option<Mark>,
 }
 
 pub struct Replay {
@@ -54,6 +57,8 @@ pub struct Replay {
     next_block: Vec<Vec<Arc<Delivery>>>,
     next_block_bytes: usize,
     router: Router,
+    shard_digests: Receiver<DigestSample>,
+    samples: OwnSamples,
     last_delivery_id: u64,
     /// The shard of the large value whose parts are arriving.
     large_value_shard: usize,
@@ -63,6 +68,7 @@ impl Replay {
     pub fn start(shards: usize) -> Result<Replay, String> {
         let (inputs, receivers): (Vec<_>, Vec<_>) = (0..shards).map(|_| unbounded()).unzip();
         let (acknowledge, acknowledgements) = unbounded();
+        let (report_digest, shard_digests) = unbounded();
         let mut replay = Replay {
             inputs,
             acknowledgements,
@@ -71,6 +77,8 @@ impl Replay {
             next_block: vec![Vec::new(); shards],
             next_block_bytes: 0,
             router: Router::new(shards, Fences::new(shards)),
+            shard_digests,
+            samples: OwnSamples::new(shards, None),
             last_delivery_id: 0,
             large_value_shard: 0,
         };
@@ -78,6 +86,7 @@ impl Replay {
             let mut host = ReplayHost {
                 shards: replay.inputs.clone(),
                 acknowledge: acknowledge.clone(),
+                report_digest: report_digest.clone(),
             };
             let run = move || {
                 let mut shard = Shard::new(id, shards, KEY_HASH_SEED);
@@ -128,6 +137,8 @@ impl Replay {
     }
 
     pub fn apply(&mut self, entry: ArchivedEntry) -> Result<(), String> {
+        self.samples
+            .add_logged_digests(&entry.payload[entry.logged_digests]);
         self.last_delivery_id += 1;
         self.next_block_bytes += entry.payload.len() + size_of::<Delivery>();
         let delivery = Arc::new(Delivery {
@@ -142,7 +153,7 @@ impl Replay {
                 .map(|commands| DeliveredBatch::new(commands, None))
                 .collect(),
             snapshot_sink: None,
-            digest: None,
+            digest: entry.digest_request,
             snapshot_to_install: None,
         });
         let options = PlanOptions {
@@ -182,6 +193,9 @@ impl Replay {
         {
             self.blocks_in_flight[self.acknowledgements.recv().map_err(|_| PANIC_ERROR)??] -= 1;
         }
+        for part in self.shard_digests.try_iter() {
+            self.samples.add_shard_digest(part, 0);
+        }
         Ok(())
     }
 
@@ -192,6 +206,7 @@ impl Replay {
             std::mem::take(&mut self.threads),
             self.acknowledgements.clone(),
         );
+        let mark = self.samples.mark();
         drop(self);
         let ended = threads
             .into_iter()
@@ -203,6 +218,7 @@ impl Replay {
         Ok(GroupState {
             keyspaces,
             catalog: catalogs.swap_remove(0),
+            mark,
         })
     }
 }
@@ -219,6 +235,7 @@ impl Drop for Replay {
 struct ReplayHost {
     shards: Vec<Sender<Input>>,
     acknowledge: Sender<Acknowledgement>,
+    report_digest: Sender<DigestSample>,
 }
 
 impl ReplayHost {
@@ -282,7 +299,13 @@ impl Host for ReplayHost {
 
     fn reply(&mut self, _: usize, _: &Caller, _: &mut dyn FnMut(&mut Vec<u8>)) {}
 
-    fn report_digest(&mut self, _: u64, _: ScanOrderRange, _: Digest, _: u64) {}
+    fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, _: u64) {
+        let _ = self.report_digest.send(DigestSample {
+            index,
+            slice,
+            digest,
+        });
+    }
 
     fn record_command(
         &mut self,

@@ -34,10 +34,6 @@ peer_calls! {
     // node/cluster/rpc.rs
     /// Forwards a follower's batches of writes to the leader, which proposes them.
     ForwardWrites = 1,
-    /// Asks the leader for a read index.
-    ReadIndex = 2,
-    /// Fetches the checksums of a node's keys and values, which are compared to detect replicas that have diverged.
-    KeyspaceDigests = 6,
     /// Asks the leader up to which index each member has replicated the log.
     ReplicationProgress = 7,
     /// Makes a node fsync its log up to a given index.
@@ -53,6 +49,20 @@ peer_calls! {
     /// As `ForwardWrites`, with the id of the call that must be logged first.
     ForwardWritesPipelined = 28,
     KillScripts = 29,
+
+    // node/cluster/read_index.rs
+    /// Asks the leader for a read index.
+    ReadIndex = 2,
+
+    // node/cluster/digests/
+    /// Fetches the checksums of a node's keys and values, which are compared to detect replicas that have diverged.
+    KeyspaceDigests = 6,
+    /// As `KeyspaceDigests`, and also whether the node has found itself to differ.
+    CompareDigests = 30,
+    /// Fetches a node's checksum of each key in a range.
+    KeyDigests = 31,
+    /// Runs `RAFT DIFF` on the leader.
+    DiffKeys = 32,
 
     // node/cluster/settle.rs
     /// Asks what became of commands that were sent with an id.
@@ -189,6 +199,9 @@ mod tests {
             (27, PeerCall::CallOutcome),
             (28, PeerCall::ForwardWritesPipelined),
             (29, PeerCall::KillScripts),
+            (30, PeerCall::CompareDigests),
+            (31, PeerCall::KeyDigests),
+            (32, PeerCall::DiffKeys),
             (42, PeerCall::BootstrapPromise),
             (60, PeerCall::HandoffOffer),
             (61, PeerCall::SentinelReferral),

@@ -20,6 +20,7 @@ use super::replicaof_thread::ReplicaofState;
 pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
+    pub is_quarantined: AtomicBool,
     is_stopping: AtomicBool,
     /// The home range of this node's Raft group, and whether a group split is moving this node to a new group.
     slots: Mutex<(SlotRange, bool)>,
@@ -38,6 +39,7 @@ impl Default for NodeState {
         NodeState {
             is_leader: AtomicBool::new(false),
             is_loading: AtomicBool::new(true),
+            is_quarantined: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             slots: Mutex::default(),
             replicaof: Arc::default(),
@@ -76,6 +78,8 @@ impl NodeState {
         self.users.lock().clone_from(engine.users());
         self.is_loading
             .store(engine.is_loading(), Ordering::Release);
+        self.is_quarantined
+            .store(engine.is_quarantined(), Ordering::Release);
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }

@@ -16,7 +16,7 @@ use crate::command::session::WatchedKey;
 use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
 use crate::command::{ONCE_ID, Once, OnceSender, check_supports_once};
 use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation};
-use crate::data::keyspace::{ScanOrderRange, SnapshotProgress};
+use crate::data::keyspace::{DigestRequest, ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
 use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
@@ -181,7 +181,8 @@ impl Generator {
             payload: std::mem::take(&mut self.payload).into(),
             batches: std::mem::take(&mut self.batches),
             snapshot_sink: None,
-            digest: digested.then(|| ScanOrderRange::starting_at(0, prefix_bits)),
+            digest: digested
+                .then(|| DigestRequest::Sum(ScanOrderRange::starting_at(0, prefix_bits))),
             snapshot_to_install: None,
         });
         self.scenario.deliveries.push(delivery.clone());

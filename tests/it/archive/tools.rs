@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::json;
 
+use crate::cluster::divergence::await_logged_sweep;
 use crate::groups::{await_reply, expect_exit};
 use crate::kit::{Cluster, bulk, eventually, field, format_reply, free_port, ok, run_to_exit};
 
@@ -266,4 +267,20 @@ fn a_restored_cluster_stays_apart_from_the_original_and_its_archive() {
             .run("GET cluster"),
         bulk("old")
     );
+}
+
+#[test]
+fn a_restore_reports_data_that_differs_from_the_logged_digests() {
+    let archive = Archive::new();
+    let (_node, mut connection) = archive.start_node("node", &["--cores", "3"]);
+    assert_eq!(connection.run("MSET a 1 b 2"), ok());
+    await_logged_sweep(|line| connection.run(line));
+    archive.catch_up(1);
+    archive.restore("--until latest --cores 2", 2);
+    // The node now has data that its log does not produce.
+    assert_eq!(connection.run("DEBUG SPOIL a"), ok());
+    await_logged_sweep(|line| connection.run(line));
+    archive.catch_up(1);
+    let exit = archive.restore_into(&archive.scratch.path().join("new"), "--until latest");
+    expect_exit(&exit, 3, &["its replay differs at index"]);
 }

@@ -15,6 +15,7 @@
 //! - `reboots`: voting after a machine crash.
 //! - `clocks`: a follower whose clock is wrong.
 //! - `faults`: client histories that are recorded under injected faults, and checked for consistency.
+//! - `divergence`: a node whose data differs from the majority's.
 //! - `upgrade`: rolling upgrades.
 //! - `busy`: a busy node causes no spurious election.
 //! - `rolling_restart`: nodes that are stopped cleanly, one after the other.
@@ -45,6 +46,7 @@ mod commands;
 mod discovery;
 mod disk_full;
 mod disks;
+pub mod divergence;
 mod encryption;
 pub mod failover;
 mod faults;

@@ -1,6 +1,7 @@
 //! Tests of how a node executes requests: ordering, parallel shards, `CLIENT PAUSE`, memory limits and durability.
 
 mod large_checkpoints;
+mod logical_state;
 mod memory;
 mod memory_freed;
 mod memory_returned;
@@ -11,3 +12,4 @@ mod reads;
 mod replay_memory;
 mod restarts;
 mod shards;
+mod visibility;

@@ -92,7 +92,7 @@ impl SequencerState {
     pub(super) fn deliver_reads(&mut self) {
         let index = self.applied.position.index.max(self.applied.fragment_index);
         self.read_rounds.on_delivered(index);
-        if self.is_admission_paused() {
+        if self.is_admission_paused() || self.is_quarantined() {
             return;
         }
         let (mut batches, mut time_ms) = (Vec::new(), 0);

@@ -12,7 +12,7 @@ use crate::base::limits::{
     ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS,
 };
 use crate::command::{by_name, mutation};
-use crate::data::keyspace::ScanOrderRange;
+use crate::data::keyspace::DigestRequest;
 use crate::net::resp::Protocol;
 use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forwarded::{ForwardResponder, ForwardedBatch};
@@ -807,7 +807,7 @@ fn internal_entries_are_synced_unless_a_client_recently_wrote_without_fsync() {
             Some(client) => state.submit(write(client), now_ms),
             None => state
                 .batcher
-                .request_digest(ScanOrderRange::from_u64(0).unwrap()),
+                .request_digest(DigestRequest::from_u64(0).unwrap()),
         }
         state.build_entry(0).unwrap().sync
     };
