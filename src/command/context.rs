@@ -1,6 +1,7 @@
 //! The execution context of a command handler.
 
 mod dataset;
+mod renames;
 mod rng;
 
 use std::sync::Arc;
@@ -13,9 +14,8 @@ use crate::data::keyspace::{
 use crate::data::value::{NonStringValue, StringRef, Value};
 use crate::net::resp::{Args, Error};
 
-use super::rename::Renames;
-
-pub use dataset::{Dataset, LocalShard, Visibility};
+pub use dataset::{ChangeOrigin, Dataset, LocalShard, Visibility};
+pub use renames::Renames;
 pub use rng::Rng;
 
 /// How a command's scripts run; see `script_stop.rs`.

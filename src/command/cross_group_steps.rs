@@ -9,13 +9,13 @@ use crate::net::resp::{Args, Error, Reply};
 use crate::rt::sim::{Bug, has_bug};
 
 use super::context::Context;
+use super::context::Renames;
 use super::cross_group::{
     COLLECT_ID, DECIDE_ID, FINISH_ID, FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, MISROUTED_REPLY,
     PREPARE_ID, RESOLVE_ID, YIELD_ID, key_slots,
 };
 use super::fan_out::requested_slots;
 use super::mutation::{self, Trailer};
-use super::rename::Renames;
 use super::spec::{Outcome, Spec};
 use super::transaction::{
     EXEC_SPEC, RunQueued, are_watched_keys_unchanged, for_each_db_key_without_catalog,

@@ -8,10 +8,10 @@ use crate::catalog::version;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;
+use super::context::Renames;
 use super::docs::{Docs, deprecation};
 use super::help::help_at_version;
 use super::levels::parse_with_prefix_under;
-use super::rename::Renames;
 use super::resolve::{by_full_name_under, resolve_with};
 use super::spec::{Category, Flags, Group, Keys, Spec};
 use super::syntax::arguments;

@@ -4,12 +4,12 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::limits::RECEIPT_TTL_MS_MAX;
 use crate::net::resp::{Args, Error, parse_int};
 
+use super::context::Renames;
 use super::families::connection::session_command_spec;
 use super::families::scripting::CACHE_SCRIPT_ID;
 use super::group_split::RELEASE_SLOTS_ID;
 use super::handover::RECORD_RECOVERY_ID;
 use super::once::Once;
-use super::rename::Renames;
 use super::resolve::resolve;
 use super::spec::{Flags, Group, KeyScope, Keys, Spec};
 use super::transaction::{CATALOG_CHANGE_ID, ERROR_REPLY_ID};

@@ -90,7 +90,7 @@ pub mod wait_parts;
 pub use access::Access;
 pub use blocking::BlockingSpec;
 pub use confinement::{ConfinementCache, ScriptIdentity};
-pub use context::{Context, Dataset, Rng, ScriptMode, Visibility};
+pub use context::{ChangeOrigin, Context, Dataset, Renames, Rng, ScriptMode, Visibility};
 pub use eval::{declares_no_writes, has_uncached_script, skip_scripts_in_entry};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
 pub use expiry::parse_timeout_ms;
@@ -123,7 +123,7 @@ pub use placement::{
 };
 #[cfg(test)]
 pub(crate) use rename::encode_renames;
-pub use rename::{Renames, may_run_scripts, rename, renames};
+pub use rename::{may_run_scripts, rename, renames};
 pub use renewal::{may_renew, observes_expiry};
 pub use replicaof::{
     READ_ONLY, SOURCE_BATCH_ID, STALE_BATCH_CODE, encode_dropped_writes,
@@ -131,7 +131,7 @@ pub use replicaof::{
     read_only_error,
 };
 pub use resolve::{built_in_command, by_full_name, resolve, resolve_by_original_name};
-pub use runner::{ChangeOrigin, Listener, run, run_queued_command, run_read, run_with_owned_reply};
+pub use runner::{Listener, run, run_queued_command, run_read, run_with_owned_reply};
 pub use script_stop::{LongScript, RERUN, may_be_provisional, script_fingerprint};
 pub use spec::{
     Arity, Category, Combine, Flags, Group, Handler, KeyScope, Keys, Outcome, Route, Spec,

@@ -12,6 +12,7 @@ use std::sync::{LazyLock, MutexGuard};
 use crate::base::sync::Mutex;
 use crate::data::value::ByteReader;
 
+use super::context::Renames;
 use super::missing::unsupported_error_suffix;
 use super::mutation::{self, MutationHeader, Trailer};
 use super::once::ONCE_ID;
@@ -84,14 +85,7 @@ pub fn may_run_scripts(id: u16) -> bool {
     matches!(id, EXEC_ID | ONCE_ID) || SCRIPT_CALL_IDS.contains(&id)
 }
 
-/// The commands that one node has renamed or disabled. Each is its id (2 bytes), the length of its name (4 bytes) and
-/// that name in lower case, which is empty if the command is disabled. Numbers are little-endian.
-#[derive(Debug, Clone, Copy)]
-pub struct Renames<'a>(&'a [u8]);
-
 impl<'a> Renames<'a> {
-    pub const NONE: Renames<'static> = Renames(&[]);
-
     /// Those of this process.
     #[inline]
     pub fn local() -> Renames<'static> {
@@ -102,7 +96,10 @@ impl<'a> Renames<'a> {
     /// Those that apply to the scripts of the command at the start of `bytes`: the logged ones, else the local ones.
     #[inline]
     pub fn of_command(bytes: &'a [u8], header: MutationHeader) -> Renames<'a> {
-        mutation::trailer(bytes, header, Trailer::Renames).map_or_else(|| Renames::local(), Renames)
+        match mutation::trailer(bytes, header, Trailer::Renames) {
+            Some(logged) => Renames(logged),
+            None => Renames::local(),
+        }
     }
 
     pub fn as_bytes(self) -> &'a [u8] {
@@ -168,7 +165,7 @@ fn encode(names: &CommandNames) -> Vec<u8> {
 pub fn encode_renames(lines: &[(&str, &str)]) -> Vec<u8> {
     let mut names = original_names();
     for (old, new) in lines {
-        rename_in(&mut names, old, new).unwrap();
+        assert!(rename_in(&mut names, old, new).is_ok(), "{old} {new}");
     }
     encode(&names)
 }

@@ -21,11 +21,11 @@ use crate::catalog::{CatalogChange, DroppedWrites, SourcePhase, SourcePosition, 
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
+use super::context::Renames;
 use super::eventual::is_db_independent;
 use super::families::connection::{HELP_FLAGS, session_command_spec};
 use super::mutation;
 use super::once::ONCE_ID;
-use super::rename::Renames;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
 use super::transaction::{ERROR_REPLY_ID, EXEC_ID, decode_queued_command};
 

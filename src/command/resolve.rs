@@ -2,8 +2,8 @@
 
 use crate::net::resp::{Args, Error};
 
+use super::context::Renames;
 use super::missing::unsupported_error_suffix;
-use super::rename::Renames;
 use super::secret;
 use super::spec::Spec;
 use super::table::{by_name, table};

@@ -8,7 +8,7 @@ use crate::data::acl::User;
 use crate::data::keyspace::{Change, EventSet};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::context::Context;
+use super::context::{ChangeOrigin, Context};
 use super::families::pubsub::Fanout;
 use super::nested::run_nested;
 use super::once::{self, ONCE_ID};
@@ -20,9 +20,6 @@ use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
 use super::{cross_group, cross_group_steps, eval, pops, replicaof};
-
-/// Where a key change was made: the log position of the write ([`Context::version`]) and the shard index.
-pub type ChangeOrigin = (u64, usize);
 
 /// Observes the effects of commands. By default it ignores everything.
 pub trait Listener {

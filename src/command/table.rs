@@ -31,11 +31,12 @@ use std::sync::LazyLock;
 
 use crate::catalog::version;
 
+use super::context::Renames;
 use super::families::{
     acl, bitmap, cluster, connection, diagnostics, geo, hash, hll, hot_spots, keys, list, multi,
     pubsub, scripting, sentinel, server, set, stream, string, zset,
 };
-use super::rename::{CommandNames, Renames, lock_command_names, original_names};
+use super::rename::{CommandNames, lock_command_names, original_names};
 use super::spec::Spec;
 use super::{custom, group_split, levels, once, pops, replicaof, transaction, user_change};
 

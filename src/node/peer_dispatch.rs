@@ -13,6 +13,9 @@ use futures::future::LocalBoxFuture;
 use crate::node::cluster::membership::{BootstrapMode, Cluster};
 use crate::node::cluster::rpc::ready_response as ready;
 use crate::node::groups::Groups;
+use crate::raft::PeerCall::{
+    CompareDigests, DiffKeys, FenceWrites, ForwardWrites, KeyDigests, KeyspaceDigests,
+};
 use crate::raft::response::{error, unsupported};
 use crate::raft::{PeerCall, PeerHandler};
 
@@ -52,16 +55,12 @@ impl PeerDispatcher {
         let (cluster, rpc) = (&self.cluster, &self.cluster.rpc);
         let body = || request.slice(1..);
         match call {
-            PeerCall::ForwardWrites | PeerCall::FenceWrites => {
-                rpc.handle_forward(from, body(), None)
-            }
+            ForwardWrites | FenceWrites => rpc.handle_forward(from, body(), None),
             PeerCall::ForwardWritesPipelined => rpc.handle_pipelined_forward(from, request),
             PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
-            PeerCall::KeyspaceDigests | PeerCall::CompareDigests => {
-                ready(rpc.handle_digests(from, &request))
+            KeyspaceDigests | CompareDigests | KeyDigests | DiffKeys => {
+                rpc.digest_peers.clone().handle(call, from, request)
             }
-            PeerCall::KeyDigests => ready(rpc.handle_key_digests(&request[1..])),
-            PeerCall::DiffKeys => Box::pin(rpc.clone().handle_diff(request)),
             PeerCall::ReplicationProgress => {
                 Box::pin(rpc.acks.clone().handle_progress_query(request))
             }

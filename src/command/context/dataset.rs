@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
-use crate::command::runner::ChangeOrigin;
 use crate::command::spec::Spec;
 use crate::data::keyspace::{
     Database, EntryRef, Keyspace, LoanKey, ScanOrderRange, ScanPage, UnconfirmedPops,
@@ -20,6 +19,9 @@ use crate::data::value::chunk::EntryRecord;
 use crate::net::resp::Error;
 
 use super::{Context, Rng};
+
+/// Where a key change was made: the log position of the write ([`Context::version`]) and the shard index.
+pub type ChangeOrigin = (u64, usize);
 
 /// What a command may observe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

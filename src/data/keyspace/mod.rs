@@ -31,6 +31,8 @@ mod prefetch;
 mod propagation;
 mod read_sample;
 mod reload;
+#[cfg(test)]
+mod scan_page_tests;
 mod slot_loan;
 mod snapshot;
 mod table;

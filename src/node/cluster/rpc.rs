@@ -65,7 +65,7 @@ use crate::rt::{self, net};
 use super::access_reports::AccessReports;
 use super::acks::AckWaiters;
 use super::checkpoint_turn::CheckpointTurn;
-use super::digests::DigestChecker;
+use super::digests::DigestPeers;
 use super::info_requests::InfoRequests;
 use super::settle::SentCall;
 
@@ -86,8 +86,7 @@ pub struct Rpc {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub transport: Transport,
-    pub digests: Rc<DigestChecker>,
-    pub is_diff_running: Cell<bool>,
+    pub digest_peers: Rc<DigestPeers>,
     pub acks: Rc<AckWaiters>,
     /// Exchanges pub/sub messages with other nodes.
     pub relay: Rc<Relay>,

@@ -220,7 +220,7 @@ impl Groups {
             KeyspaceWalk::new(&self.usage.borrow()),
             Vec::new(),
         );
-        if let Some(mismatch) = rpc.digests.view().mismatch {
+        if let Some(mismatch) = rpc.digest_peers.digests.view().mismatch {
             return invalid_request_error(format!(
                 "the replicas of this group have diverged {mismatch}"
             ));
@@ -228,7 +228,7 @@ impl Groups {
         while let Some(slice) = walk.current_slice() {
             let index = rpc.sequencer.position().index;
             rpc.sequencer.request_digest(DigestRequest::Sum(slice));
-            let find_sample = || rpc.digests.sample_after(index, slice);
+            let find_sample = || rpc.digest_peers.digests.sample_after(index, slice);
             self.wait_until(SPLIT_WAIT_MS, || {
                 find_sample().is_some() || !self.is_leader_with_quorum()
             })
@@ -260,6 +260,7 @@ impl Groups {
         while Instant::now() < deadline && !self.has_stopped() {
             let remote = self
                 .rpc()
+                .digest_peers
                 .fetch_digests(&address_of(learner))
                 .await
                 .unwrap_or_default();

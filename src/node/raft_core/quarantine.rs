@@ -152,7 +152,7 @@ impl RaftCore {
         match &self.cluster {
             Some(cluster) if !self.is_only_member_with_data() => {
                 if self.digests.start_comparison(now_ms) {
-                    rt::spawn(cluster.rpc.clone().compare_digests());
+                    rt::spawn(cluster.rpc.digest_peers.clone().compare_digests());
                 }
             }
             _ => {

@@ -29,7 +29,7 @@ use crate::node::cluster::bootstrap::BootstrapPromise;
 use crate::node::cluster::bootstrap_guard::BootstrapGuard;
 use crate::node::cluster::checkpoint_turn::CheckpointTurn;
 use crate::node::cluster::cluster_id::ClusterId;
-use crate::node::cluster::digests::DigestChecker;
+use crate::node::cluster::digests::{DigestChecker, DigestPeers};
 use crate::node::cluster::info_requests::InfoRequests;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
 use crate::node::cluster::referral::Referrals;
@@ -346,6 +346,12 @@ fn new_rpc(
     let parker = || sequencer.parker().clone();
     let eventual = PeerSync::new(group.clone(), transport.clone(), parker());
     let relay = Relay::new(group.clone(), transport.clone(), address.clone(), parker());
+    let digest_peers = DigestPeers::new(
+        digests.clone(),
+        sequencer.clone(),
+        group.clone(),
+        transport.clone(),
+    );
     Rc::new(Rpc {
         sequencer: sequencer.clone(),
         group: group.clone(),
@@ -354,8 +360,7 @@ fn new_rpc(
         eventual: Rc::new(eventual),
         access_reports: AccessReports::default(),
         checkpoint_turn: CheckpointTurn::default(),
-        digests: digests.clone(),
-        is_diff_running: Cell::new(false),
+        digest_peers,
         acks: acks.clone(),
         reads_by_lease: Cell::new(false),
         leaving_learners: RefCell::default(),

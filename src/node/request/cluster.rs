@@ -12,6 +12,7 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse}
 use crate::node::groups::moves::MoveCommand;
 use crate::node::groups::usage::SplitImpact;
 use crate::node::raft_core::{RaftCore, SaveKind};
+use crate::psync::CheckpointProvider;
 use crate::rt;
 
 use super::handlers::SessionHandlers;
@@ -160,10 +161,23 @@ pub(super) fn spawn_diff(
     let rpc = raft.cluster.as_ref().map(|cluster| cluster.rpc.clone());
     rt::spawn(async move {
         let result = match rpc {
-            Some(rpc) => rpc.diff(keys_max, protocol).await,
+            Some(rpc) => rpc.digest_peers.clone().diff(keys_max, protocol).await,
             None => Err(NO_PEER_PORT),
         };
         respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));
+    });
+}
+
+/// `RAFT CLEARALARM`
+pub(super) fn clear_alarm(raft: &RaftCore, respond: impl FnOnce(CoreResponse) + 'static) {
+    raft.clear_mark();
+    CheckpointProvider::save(raft, move |result| {
+        let failed = |reason| {
+            Error::new(format!(
+                "ERR the alarm is cleared, but may return at a restart: {reason}"
+            ))
+        };
+        respond(CoreResponse::from_result(result.map_err(failed)));
     });
 }
 

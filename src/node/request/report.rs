@@ -16,11 +16,10 @@ use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultGuarantees, Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::core::slot_scan::SlotScan;
-use crate::psync::CheckpointProvider;
 use crate::rt;
 use crate::shard::UnblockReason;
 
-use super::cluster::{spawn_cluster_change, spawn_diff, spawn_move_command};
+use super::cluster::{clear_alarm, spawn_cluster_change, spawn_diff, spawn_move_command};
 use super::{save, script, sentinel};
 
 impl Engine {
@@ -315,17 +314,7 @@ impl Engine {
             CoreRequest::ChangeCluster(change) => spawn_cluster_change(raft, &change, respond),
             CoreRequest::Move(command) => spawn_move_command(raft, command, respond),
             CoreRequest::Diff(keys_max, protocol) => spawn_diff(raft, keys_max, protocol, respond),
-            CoreRequest::ClearAlarm => {
-                raft.clear_mark();
-                CheckpointProvider::save(raft, move |result| {
-                    let failed = |reason| {
-                        Error::new(format!(
-                            "ERR the alarm is cleared, but may return at a restart: {reason}"
-                        ))
-                    };
-                    respond(CoreResponse::from_result(result.map_err(failed)));
-                });
-            }
+            CoreRequest::ClearAlarm => clear_alarm(raft, respond),
             CoreRequest::CountKeys { may_wait } => {
                 super::scope::spawn_key_count(raft, may_wait, respond)
             }

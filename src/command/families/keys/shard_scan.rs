@@ -9,28 +9,26 @@
 //!
 //! A cursor that was issued for another shard count restarts the scan.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use crate::catalog::version;
 use crate::command::context::Context;
-use crate::command::resolve::built_in_command;
 use crate::command::spec::{Combine, Outcome, Route, Spec};
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::super::scan::reply as page_reply;
 use super::scan::{ScanOptions, cursor_at, parse_cursor, position_in};
 
-static SHARD_SCAN: LazyLock<Spec> = LazyLock::new(|| Spec {
-    handler: Some(scan),
-    route: Route::ReadAll(Combine::ShardInCursor),
-    ..*built_in_command("scan")
-});
-
 /// The spec with which a command runs on a replicated database at a cluster version.
 #[inline]
 pub fn spec_at_version(spec: &'static Spec, cluster_version: u16) -> &'static Spec {
+    static SHARD_SCAN: OnceLock<Spec> = OnceLock::new();
     match spec.route == Route::ReadAll(Combine::ScanPage) && cluster_version < version::FOURTH {
-        true => &SHARD_SCAN,
+        true => SHARD_SCAN.get_or_init(|| Spec {
+            handler: Some(scan),
+            route: Route::ReadAll(Combine::ShardInCursor),
+            ..*spec
+        }),
         false => spec,
     }
 }

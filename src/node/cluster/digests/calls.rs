@@ -5,16 +5,18 @@
 //! - `CompareDigests` (30), from cluster version 4 on: flags (u8: 1 for a dispute, 2 if marks are void), then as
 //!   `KeyspaceDigests`. The response starts with 1 and the node's mark, or with 0, and continues likewise.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::address::NodeAddress;
 use crate::catalog::version;
-use crate::node::cluster::rpc::Rpc;
+use crate::node::order::sequencer::Sequencer;
 use crate::raft::response::{OK, error, parse_ok};
-use crate::raft::{Member, MemberState, PeerCall};
+use crate::raft::{Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::net;
 
 use super::comparison::MemberDigests;
@@ -98,7 +100,45 @@ fn display_name(member: &Member) -> String {
     format!("node {} ({})", member.id, member.address)
 }
 
-impl Rpc {
+/// Sends and serves the peer calls about digests.
+pub struct DigestPeers {
+    pub digests: Rc<DigestChecker>,
+    pub(super) sequencer: Rc<Sequencer>,
+    pub(super) group: Group,
+    pub(super) transport: Transport,
+    pub(super) is_diff_running: Cell<bool>,
+}
+
+impl DigestPeers {
+    pub fn new(
+        digests: Rc<DigestChecker>,
+        sequencer: Rc<Sequencer>,
+        group: Group,
+        transport: Transport,
+    ) -> Rc<Self> {
+        Rc::new(DigestPeers {
+            digests,
+            sequencer,
+            group,
+            transport,
+            is_diff_running: Cell::new(false),
+        })
+    }
+
+    /// Serves `call`, which is one of this module's or of `RAFT DIFF`.
+    pub fn handle(
+        self: Rc<Self>,
+        call: PeerCall,
+        from: u64,
+        request: Bytes,
+    ) -> LocalBoxFuture<'static, Bytes> {
+        match call {
+            PeerCall::DiffKeys => Box::pin(self.handle_diff(request)),
+            PeerCall::KeyDigests => Box::pin(ready(self.handle_key_digests(&request[1..]))),
+            _ => Box::pin(ready(self.handle_digests(from, &request))),
+        }
+    }
+
     /// Asks the other members for their samples, compares them with this node's, and logs the confirmed ones.
     pub async fn compare_digests(self: Rc<Self>) {
         let logs_digests = self.transport.cluster_version() >= version::FOURTH;
@@ -152,7 +192,7 @@ impl Rpc {
         Some(decode_response(call, &response)?.1)
     }
 
-    pub fn handle_digests(&self, from: u64, request: &[u8]) -> Bytes {
+    fn handle_digests(&self, from: u64, request: &[u8]) -> Bytes {
         let is_from_leader = self.group.status().leader == Some(from);
         let response = self.digests.handle_request(request, is_from_leader);
         response.map_or_else(|| error("unsupported digest version"), Bytes::from)

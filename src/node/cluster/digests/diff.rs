@@ -18,13 +18,12 @@ use crate::base::limits::DIGEST_ENTRY_TIMEOUT_MS;
 use crate::data::keyspace::{DigestRequest, KeyDigest, ScanOrderRange};
 use crate::net::resp::{Error, Protocol, Reply, encode, translate};
 use crate::node::cluster::reply::{bulk_string, map_reply};
-use crate::node::cluster::rpc::Rpc;
 use crate::raft::PeerCall;
 use crate::raft::response::{OK, error, ok, parse_error, parse_ok};
 use crate::rt::{self, net};
 use crate::shard::CATALOG_DB;
 
-use super::calls::CALL_TIMEOUT;
+use super::calls::{CALL_TIMEOUT, DigestPeers};
 use super::listings::decode_keys;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -36,7 +35,7 @@ const EXTRA_PREFIX_BITS: u8 = 2;
 /// For each database and key, the members that do not have the majority's state of it; all, if there is no majority.
 type Differences = BTreeMap<(u8, Vec<u8>), Vec<usize>>;
 
-impl Rpc {
+impl DigestPeers {
     /// Runs `RAFT DIFF` on the leader, and returns its reply.
     ///
     /// # Errors
@@ -67,7 +66,7 @@ impl Rpc {
         }
     }
 
-    pub async fn handle_diff(self: Rc<Self>, request: Bytes) -> Bytes {
+    pub(super) async fn handle_diff(self: Rc<Self>, request: Bytes) -> Bytes {
         let Ok(keys_max) = (&request[1..]).try_get_u64_le() else {
             return error("truncated request");
         };
@@ -221,7 +220,7 @@ impl Rpc {
         )))
     }
 
-    pub fn handle_key_digests(&self, mut request: &[u8]) -> Bytes {
+    pub(super) fn handle_key_digests(&self, mut request: &[u8]) -> Bytes {
         let (Ok(index), Ok(checksum)) = (request.try_get_u64_le(), request.try_get_u64_le()) else {
             return error("truncated request");
         };

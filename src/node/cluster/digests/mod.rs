@@ -33,6 +33,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 
+pub use calls::DigestPeers;
 pub use listings::Listing;
 pub use sample::{DigestSample, Mark};
 pub use samples::OwnSamples;
@@ -151,7 +152,7 @@ impl DigestChecker {
         sweep.next_due_slice(last_command_index, last_index, now_ms)
     }
 
-    /// Starts a comparison if one is due. If it returns true, follow with [`Rpc::compare_digests`](super::rpc::Rpc).
+    /// Starts a comparison if one is due. If it returns true, follow with [`DigestPeers::compare_digests`].
     pub fn start_comparison(&self, now_ms: u64) -> bool {
         let mut state = self.state.borrow_mut();
         if state.is_comparing || now_ms.saturating_sub(state.last_comparison_ms) < DIGEST_COMPARE_MS
