@@ -58,7 +58,7 @@ mod worker;
 mod worklist;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use blocking::wait_deadline_ms;
 pub use delivery::{

@@ -240,7 +240,7 @@ impl Restore<'_> {
             .skipped_scripts
             .filter(|(group, _)| *group == cut.group());
         skip_scripts_in_entry(skipped.map_or(0, |(_, index)| index));
-        let mut replay = Replay::start(self.options.shards)?;
+        let mut replay = Replay::start(self.options.shards, KEY_HASH_SEED)?;
         while let Some(chunk) = base.next_block()? {
             replay.load_chunk(&chunk)?;
             (self.on_progress)(self.summary.entries, self.read_bytes + base.read_bytes);

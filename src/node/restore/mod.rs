@@ -20,6 +20,8 @@ mod cut;
 mod directory;
 mod entries;
 mod replay;
+#[cfg(test)]
+mod tests;
 mod transactions;
 
 pub use cut::{RestorePlan, Target};

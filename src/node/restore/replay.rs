@@ -19,7 +19,6 @@ use crate::data::value::{DeserializeError, Digest};
 use crate::net::resp::{Args, Reply};
 use crate::node::cluster::digests::{DigestSample, Mark, OwnSamples};
 use crate::node::order::entry;
-use crate::node::raft_core::KEY_HASH_SEED;
 use crate::shard::{
     Caller, DeliveredBatch, Delivery, Fences, Host, PlanOptions, Router, Shard, ShardMessage,
     WaiterId,
@@ -65,7 +64,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub fn start(shards: usize) -> Result<Replay, String> {
+    pub fn start(shards: usize, hash_seed: u64) -> Result<Replay, String> {
         let (inputs, receivers): (Vec<_>, Vec<_>) = (0..shards).map(|_| unbounded()).unzip();
         let (acknowledge, acknowledgements) = unbounded();
         let (report_digest, shard_digests) = unbounded();
@@ -89,7 +88,7 @@ impl Replay {
                 report_digest: report_digest.clone(),
             };
             let run = move || {
-                let mut shard = Shard::new(id, shards, KEY_HASH_SEED);
+                let mut shard = Shard::new(id, shards, hash_seed);
                 let result = catch_unwind(AssertUnwindSafe(|| host.run(&mut shard, &inputs)));
                 if let Err(reason) = result.unwrap_or_else(|_| Err(PANIC_ERROR.into())) {
                     drop(host.acknowledge.send(Err(reason)));

@@ -9,7 +9,7 @@ mod compare;
 mod generator;
 mod install;
 mod node;
-mod same_log;
+pub mod same_log;
 mod snapshot;
 mod unowned;
 mod waiting;
@@ -212,7 +212,7 @@ fn run_seed(seed: u64, shards: usize) {
     check_key_listings(&scenario, &node.replies);
 }
 
-fn run_seeds(seeds: Range<u64>, shards: [usize; 3], run_seed: fn(u64, usize)) {
+pub fn run_seeds(seeds: Range<u64>, shards: [usize; 3], run_seed: fn(u64, usize)) {
     for seed in seeds.start..seeds.start + scaled_rounds(seeds.end - seeds.start) {
         for shards in shards {
             let run = std::panic::AssertUnwindSafe(|| run_seed(seed, shards));

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::sync::block_on;
-use crate::catalog::version;
-use crate::data::keyspace::{LoanBug, PLANTED_LOAN_BUG};
+use crate::catalog::{Catalog, version};
+use crate::data::keyspace::{Keyspace, LoanBug, PLANTED_LOAN_BUG};
 use crate::shard::{DeliveredBatch, Delivery, Shard};
 use crate::storage::checkpoint::{CheckpointPosition, Store};
 
@@ -26,13 +26,24 @@ const ENTRIES_PER_CHECKPOINT: usize = 6;
 /// Everything that a later command can observe, by a description of each part.
 type State = BTreeMap<String, Vec<u8>>;
 
-fn state_of(shards: &[Shard]) -> State {
-    let mut state = State::from([("catalog".into(), shards[0].catalog().as_bytes().to_vec())]);
+/// A node's keyspaces, by shard, and its catalog.
+type Data<'d> = (Vec<&'d Keyspace>, &'d Catalog);
+
+/// Loads the chunks of a checkpoint into a number of shards, and applies the entries after it.
+pub type Restore = fn(&[Vec<u8>], &[Arc<Delivery>], usize) -> (Vec<Keyspace>, Arc<Catalog>);
+
+fn data_of(shards: &[Shard]) -> Data<'_> {
+    let catalog = shards[0].catalog();
+    assert!(shards.iter().all(|shard| shard.catalog() == catalog));
+    (shards.iter().map(Shard::keyspace).collect(), catalog)
+}
+
+fn state_of((keyspaces, catalog): Data<'_>) -> State {
+    let mut state = State::from([("catalog".into(), catalog.as_bytes().to_vec())]);
     let mut counts = BTreeMap::<usize, [u128; 3]>::new();
-    for shard in shards {
-        assert_eq!(shard.catalog(), shards[0].catalog());
-        let is_owner = |key: &[u8]| shard_of(slot_of(key), shards.len()) == shard.id();
-        for (db, database) in shard.keyspace().databases().enumerate() {
+    for (shard, keyspace) in keyspaces.iter().enumerate() {
+        let is_owner = |key: &[u8]| shard_of(slot_of(key), keyspaces.len()) == shard;
+        for (db, database) in keyspace.databases().enumerate() {
             for entry in database.table().iter() {
                 let name = format!("key {db} {}", entry.key().escape_ascii());
                 assert!(is_owner(entry.key()), "{name} is on another shard");
@@ -50,7 +61,7 @@ fn state_of(shards: &[Shard]) -> State {
             sums[1] += database.volatile_hashes() as u128;
             sums[2] += database.ttl_ms_sum(0);
         }
-        for pop in shard.keyspace().unconfirmed_pops.iter() {
+        for pop in keyspace.unconfirmed_pops.iter() {
             let name = format!("pop {:?}", pop.info);
             assert!(
                 state
@@ -59,8 +70,7 @@ fn state_of(shards: &[Shard]) -> State {
             );
         }
         let mut cancelled = Vec::new();
-        shard
-            .keyspace()
+        keyspace
             .unconfirmed_pops
             .write_cancellations(&mut cancelled);
         assert_eq!(
@@ -74,8 +84,8 @@ fn state_of(shards: &[Shard]) -> State {
     state
 }
 
-fn check_state(node: &Node, expected: &State, when: &str) {
-    let actual = state_of(&node.shards);
+fn check_state(data: Data<'_>, expected: &State, when: &str) {
+    let actual = state_of(data);
     for name in expected.keys().chain(actual.keys()) {
         let show = |state: &State| {
             state
@@ -124,16 +134,36 @@ fn load_node(store: &Store, seed: u64, shards: usize) -> Node {
 }
 
 fn run_seed(seed: u64, shards: usize) {
-    run_log(RandomLog::new(seed, version::NEWEST), seed, shards);
+    run_log(RandomLog::new(seed, version::NEWEST), seed, shards, None);
 }
 
-fn run_log(mut log: RandomLog, seed: u64, shards: usize) {
+/// Runs a seed, and also restores the log from each of its checkpoints. The hash seed of the keys is 1.
+pub fn run_seed_with_restore(seed: u64, shards: usize, restore: Restore) {
+    run_log(
+        RandomLog::new(seed, version::NEWEST),
+        seed,
+        shards,
+        Some(restore),
+    );
+}
+
+fn read_chunks(store: &Store) -> Vec<Vec<u8>> {
+    let chunks = Mutex::new(Vec::new());
+    let add = |chunk| {
+        chunks.lock().unwrap().push(chunk);
+        Ok(())
+    };
+    store.load(1, |_| add, |_, _| {}).unwrap();
+    chunks.into_inner().unwrap()
+}
+
+fn run_log(mut log: RandomLog, seed: u64, shards: usize, restore: Option<Restore>) {
     let mut checkpoints = Vec::new();
     for _ in 0..=CHECKPOINTS {
         (0..ENTRIES_PER_CHECKPOINT).for_each(|_| log.add_entry());
         checkpoints.push((
             log.entries.len(),
-            state_of(std::slice::from_ref(&log.reference)),
+            state_of(data_of(std::slice::from_ref(&log.reference))),
         ));
     }
     let dir = tempfile::tempdir().unwrap();
@@ -158,11 +188,11 @@ fn run_log(mut log: RandomLog, seed: u64, shards: usize) {
             .extend(copy_entries(&log.entries[*start..*end], true));
         node.run(&scenario);
         node.check_all_work_finished(&scenario);
-        check_state(&node, later_state, "on the running node");
+        check_state(data_of(&node.shards), later_state, "on the running node");
         block_on(writer.finish()).unwrap();
 
         let mut restarted = load_node(&store, seed, 1 + (shards + number) % 5);
-        check_state(&restarted, state, "in a checkpoint");
+        check_state(data_of(&restarted.shards), state, "in a checkpoint");
         // A follower runs none of the reads.
         let has_clients = number % 2 == 0;
         let replay = Scenario::of(copy_entries(&log.entries[*start..], has_clients));
@@ -171,7 +201,19 @@ fn run_log(mut log: RandomLog, seed: u64, shards: usize) {
         if let Some(origin) = &replay.deliveries[0].batches[0].local {
             log.check_replies(&restarted.replies, origin.callers[0].client);
         }
-        check_state(&restarted, final_state, "after a replay");
+        check_state(data_of(&restarted.shards), final_state, "after a replay");
+        if let Some(restore) = restore {
+            let (keyspaces, catalog) = restore(
+                &read_chunks(&store),
+                &log.entries[*start..],
+                1 + (shards + number) % 4,
+            );
+            check_state(
+                (keyspaces.iter().collect(), &catalog),
+                final_state,
+                "after a restore",
+            );
+        }
     }
     log.check_replies(&node.replies, 0);
 }
@@ -225,5 +267,5 @@ fn recording_a_repeated_key_as_removed_is_detected() {
 #[test]
 #[should_panic(expected = " differ")]
 fn the_divergence_of_cluster_version_3_is_detected() {
-    (0..15).for_each(|seed| run_log(RandomLog::new(seed, version::THIRD), seed, 3));
+    (0..15).for_each(|seed| run_log(RandomLog::new(seed, version::THIRD), seed, 3, None));
 }
