@@ -293,6 +293,13 @@ impl Shard {
         }
     }
 
+    /// Ends every wait with `error`, as [`Shard::end_wait`] does.
+    pub fn fail_all_waits(&mut self, error: &Error, host: &mut impl Host) {
+        for id in self.waiting.waiters.ids() {
+            self.end_wait(id, UnblockReason::Failed(error.clone()), host);
+        }
+    }
+
     /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due.
     pub fn expire_waits(&mut self, host: &mut impl Host) {
         if self.has_become_replica_with_waiters() {

@@ -62,10 +62,10 @@ impl Engine {
                 false => self.serve_when_ready(),
             }
         }
-        let lacks_quorum = !self.has_quorum();
+        let misses_writes = !self.has_quorum() || self.is_quarantined();
         self.outbox
             .tracking
-            .invalidate_all_if_isolated(lacks_quorum, self.now_ms);
+            .invalidate_all_if_isolated(misses_writes, self.now_ms);
         // Report the applied log index to the change feed again, because an earlier report may have been postponed.
         self.release_applied_bytes();
         self.publish_leader_change();

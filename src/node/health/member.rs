@@ -205,6 +205,11 @@ fn self_reported_problems(node: &NodeInfo) -> Vec<(Kind, String)> {
             node.is_set("node_disk_stalled") && !has_log_failure,
         ),
         (
+            Kind::LEADER_DIVERGED,
+            "the leader is quarantined",
+            node.is_leader() && node.is_set("raft_quarantined"),
+        ),
+        (
             Kind::MEMORY_FULL,
             "maxmemory is reached: writes that need memory are refused",
             node.is_leader() && node.is_set("node_memory_full"),

@@ -49,6 +49,8 @@ kinds! {
         "Bring a majority of the voters back. If they are lost for good, use --cluster-recover.";
     LEADER_CANNOT_WRITE = "leader_cannot_write", Unavailable,
         "Free space on the leader's disk, or repair the disk and restart the node.";
+    LEADER_DIVERGED = "leader_diverged", Unavailable,
+        "Do not empty it: only it has the newest writes. Start the other members, or accept its data with RAFT CLEARALARM.";
     ALL_VOTERS_NEEDED = "all_voters_needed", Unavailable, "Bring that voter back, or lower the durability.";
     FORMING = "forming", Unavailable, "Wait, and check that all nodes of the bootstrap run.";
     SLOTS_UNSERVED = "slots_unserved", Unavailable,
@@ -69,7 +71,7 @@ kinds! {
     CHECKPOINT_FAILED = "checkpoint_failed", Degraded, "Remove the cause that its log names, and run BGSAVE on it.";
     MEMORY_FULL = "memory_full", Degraded, "Raise maxmemory, delete keys, or choose another maxmemory-policy.";
     DIVERGENCE = "divergence", Degraded,
-        "See the keys with RAFT DIFF, then start the node that differs with an empty directory.";
+        "See the keys with RAFT DIFF. Once another node leads, start the one that differs with an empty directory.";
     CLOCK_SKEW = "clock_skew", Degraded, "Synchronize the clocks, for example with NTP.";
     VOTE_WITHHELD = "vote_withheld", Degraded, "Start all voters, and wait until it has caught up.";
     BACKUP_FAILED = "backup_failed", Degraded, "Check its access to backup-dir; it retries by itself.";

@@ -50,12 +50,12 @@ use bytes::Bytes;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::base::limits::LEADER_REQUEST_RETRY_MS;
+use crate::base::limits::{LEADER_REQUEST_RETRY_MS, RECOVERY_EPOCH_STEP};
 use crate::command::Rng;
 use crate::command::lua;
 use crate::data::keyspace::{DigestRequest, VictimSearch, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
-use crate::raft::{SplitStep, group_of};
+use crate::raft::{SplitStep, epoch_of, group_of};
 use crate::rt::Parker;
 use crate::shard::{BatchOrigin, DeliveredBatch, Delivery};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
@@ -132,6 +132,8 @@ struct ApplyProgress {
     /// Index of the last entry that had batches.
     last_command_index: u64,
     logged_digests: Vec<u8>,
+    /// The first index after the last forced recovery that this process has applied; 0 if there is none.
+    recovery_index: u64,
     /// Batches whose replies wait for every voter, with their entries.
     awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
 }
@@ -285,6 +287,10 @@ impl Sequencer {
     /// Takes the confirmed digests of the entries that were applied since the last call.
     pub fn take_logged_digests(&self) -> Vec<u8> {
         std::mem::take(&mut self.state.borrow_mut().applied.logged_digests)
+    }
+
+    pub fn recovery_index(&self) -> u64 {
+        self.state.borrow().applied.recovery_index
     }
 
     /// Index of the last entry with batches.
@@ -628,7 +634,16 @@ impl SequencerState {
         matches!(self.degraded_reason, Some(Unavailable::Diverged))
     }
 
+    #[inline]
+    fn detect_recovery(&mut self, next: Position) {
+        let generation = |term| epoch_of(term) / RECOVERY_EPOCH_STEP;
+        if generation(next.term) > generation(self.applied.position.term) {
+            self.applied.recovery_index = next.index;
+        }
+    }
+
     fn on_committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
+        self.detect_recovery(position);
         self.timeouts.on_quorum();
         let (mut batches, mut digest, mut answered) = (Vec::new(), None, 0);
         match entry::decode_batches(&payload) {
@@ -692,6 +707,7 @@ impl SequencerState {
     }
 
     fn on_empty_entry(&mut self, position: Position) {
+        self.detect_recovery(position);
         self.applied.position = position;
         self.schedule.status_polled_ms = 0;
         self.requeue_batches_in_doubt(position.term);

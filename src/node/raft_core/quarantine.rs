@@ -24,8 +24,6 @@ pub(super) struct Quarantine {
     /// The mark that the meta store has, or is about to have.
     stored_mark: Cell<Option<Mark>>,
     is_active: Cell<bool>,
-    /// [`StateMachine::installed_count`](super::StateMachine::installed_count) at the last update.
-    installed_count: Cell<u64>,
 }
 
 impl Quarantine {
@@ -40,7 +38,6 @@ impl Quarantine {
             meta,
             stored_mark: Cell::new(mark),
             is_active: Cell::new(false),
-            installed_count: Cell::new(0),
         }
     }
 
@@ -65,6 +62,11 @@ impl Quarantine {
     }
 }
 
+/// Whether the node that has this meta store has diverged.
+pub(super) fn has_stored_mark(meta: &MetaStore) -> bool {
+    meta.get(MARK_KEY).is_some_and(|bytes| !bytes.is_empty())
+}
+
 fn log_mark(mark: Mark) {
     tracing::error!(
         "replica divergence detected: digests {}",
@@ -79,20 +81,23 @@ impl RaftCore {
     }
 
     pub fn on_shard_digest(&self, part: DigestSample, elapsed_us: u64) {
+        self.check_logged_digests();
+        self.digests.add_shard_digest(part, elapsed_us);
+    }
+
+    fn check_logged_digests(&self) {
+        // A checkpoint replaces this node's data, and a forced recovery makes the survivor's the reference.
+        let replaced_index = self.state_machine.index_after_install();
+        self.digests
+            .forget_before(replaced_index.max(self.sequencer.recovery_index()));
         self.digests
             .add_logged_digests(&self.sequencer.take_logged_digests());
-        self.digests.add_shard_digest(part, elapsed_us);
     }
 
     /// Checks the logged digests, and starts or ends the quarantine. Called about ten times a second.
     pub(super) fn update_quarantine(&self) {
-        let (quarantine, installed_count) =
-            (&self.quarantine, self.state_machine.installed_count());
-        self.digests
-            .add_logged_digests(&self.sequencer.take_logged_digests());
-        if quarantine.installed_count.replace(installed_count) != installed_count {
-            self.digests.clear_mark();
-        }
+        let quarantine = &self.quarantine;
+        self.check_logged_digests();
         let mark = self.digests.mark();
         quarantine.store(mark);
         let is_active =

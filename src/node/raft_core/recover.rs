@@ -36,6 +36,7 @@ use crate::storage::log::meta::MetaStore;
 use crate::storage::log::{self, Position};
 
 use super::migration::migrate;
+use super::quarantine::has_stored_mark;
 use super::recover_group::GroupRecovery;
 use super::start::{
     MetaVoteStore, PersistentState, check_meta_complete, clear_loss_marker, configured_backend,
@@ -236,8 +237,9 @@ pub async fn recover_with_storage(
             meta.put(GROUP_MAP_KEY, group.survey.map.encode_for_storage())
                 .await?;
         }
-        // New members must get the salvaged checkpoint, not the entries that it no longer matches.
-        if let (Some(_), Some(checkpoint)) = (recovery.salvage, &newest) {
+        // New members must get a salvaged or diverged checkpoint, not the entries that it does not match.
+        let differs_from_log = recovery.salvage.is_some() || has_stored_mark(&meta);
+        if let (true, Some(checkpoint)) = (differs_from_log, &newest) {
             log.purge(checkpoint.position).await?;
         }
         fence::clear(&meta).await?;

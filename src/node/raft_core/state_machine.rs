@@ -87,6 +87,8 @@ pub struct CheckpointStatus {
     pub verification_failures: u64,
     /// Checkpoints installed from other nodes. Not included in `completed_count`.
     pub installed_count: u64,
+    /// The first index after the last installed checkpoint; 0 if there is none.
+    pub index_after_install: u64,
     pub last_index: u64,
 }
 
@@ -191,6 +193,7 @@ impl StateMachine {
         let mut status = self.status.borrow_mut();
         status.last_index = index;
         status.installed_count += 1;
+        status.index_after_install = index + 1;
         status.growth.reset();
         // A local checkpoint that was aborted for the install does not count as failed.
         status.last_failed = false;
@@ -199,6 +202,10 @@ impl StateMachine {
     /// The number of checkpoints installed from other nodes.
     pub fn installed_count(&self) -> u64 {
         self.status.borrow().installed_count
+    }
+
+    pub fn index_after_install(&self) -> u64 {
+        self.status.borrow().index_after_install
     }
 
     /// Whether nodes that a split moves to a new group are still members of this one, as of the applied log. They may

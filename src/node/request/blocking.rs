@@ -159,6 +159,11 @@ impl Engine {
         for wait in &disconnected {
             self.unblock_waiter(*wait, UnblockReason::Disconnected, clients);
         }
+        // This node's data cannot tell when a key is ready.
+        if self.is_quarantined() {
+            let error = Unavailable::Diverged.into();
+            self.with_shard_and_host(clients, |shard, host| shard.fail_all_waits(&error, host));
+        }
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
         if is_due {

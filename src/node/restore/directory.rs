@@ -48,6 +48,8 @@ pub struct RestoreSummary {
     pub was_replica: bool,
     /// What the directory may lack.
     pub omissions: BTreeSet<String>,
+    /// Each group whose replay differs from its logged digests.
+    pub divergences: Vec<String>,
 }
 
 struct Restore<'r> {
@@ -140,9 +142,9 @@ impl Restore<'_> {
             let mark = state
                 .mark
                 .filter(|mark| skipped.is_none_or(|(_, index)| mark.logged.index < index));
-            self.summary.omissions.extend(mark.map(|mark| {
+            self.summary.divergences.extend(mark.map(|mark| {
                 format!(
-                    "the data that group {} had: its replay differs {}",
+                    "group {} had other data: its replay differs {}",
                     cut.group(),
                     mark.describe("this replay")
                 )

@@ -179,6 +179,10 @@ impl Waiters {
         demoted.map(|(id, _)| *id).collect()
     }
 
+    pub fn ids(&self) -> Vec<WaiterId> {
+        self.by_id.keys().copied().collect()
+    }
+
     /// Makes the wait end with `error` if the waiter's next retry finds nothing.
     pub fn fail_if_unserved(&mut self, id: WaiterId, error: Error) {
         if let Some(waiter) = self.by_id.get_mut(&id) {

@@ -119,7 +119,12 @@ pub fn run(arguments: &Arguments, slots: Option<SlotSet>) -> Result<(), Failure>
         .omissions
         .iter()
         .for_each(|omission| omissions.add_once(omission));
-    omissions.finish(arguments)
+    if summary.divergences.is_empty() {
+        return omissions.finish(arguments);
+    }
+    // `--allow-partial` does not accept this: some clusters need it for every restore.
+    omissions.print();
+    Err(Failure::Incomplete(summary.divergences.join("; ")))
 }
 
 fn parse_skipped_entry(text: &str) -> Result<(u16, u64), &'static str> {

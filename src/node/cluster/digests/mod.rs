@@ -18,8 +18,8 @@
 //! - Marks are *void* while most voters with data have one, as a marked single node does. The alarm stays, but a fault
 //!   in the digests cannot stop the service.
 //! - The alarm lasts as long as a reachable member is marked, and a dispute until a whole sweep finds all equal.
-//! - A mark survives a restart. It ends when the node's data is replaced, when a replay computes the logged digest, or by
-//!   `RAFT CLEARALARM`. A clean sweep does not end it, because that covers only part of each large value.
+//! - A mark survives a restart. It ends when the node's data is replaced, when a replay computes the logged digest, by a
+//!   forced recovery, or by `RAFT CLEARALARM`. A clean sweep does not end it: that covers only part of each large value.
 //!
 //! Not done here: repairs. The minority may be the one that is right.
 
@@ -118,6 +118,11 @@ impl DigestChecker {
     /// See [`OwnSamples::add_logged_digests`].
     pub fn add_logged_digests(&self, encoded: &[u8]) {
         self.state.borrow_mut().own.add_logged_digests(encoded);
+    }
+
+    /// See [`OwnSamples::forget_before`].
+    pub fn forget_before(&self, index: u64) {
+        self.state.borrow_mut().own.forget_before(index);
     }
 
     pub fn mark(&self) -> Option<Mark> {
@@ -267,8 +272,13 @@ impl DigestState {
             }
         }
         let marked = members.iter().filter(|member| member.mark.is_some());
-        verdict.are_marks_void =
-            2 * marked.clone().filter(|member| member.is_voter).count() > voters;
+        let mut marked_voters = marked.clone().filter(|member| member.is_voter).count();
+        // A voter that has not reported changes nothing, or stopping one would turn a false alarm into a quarantine.
+        if verdict.are_marks_void {
+            marked_voters +=
+                voters.saturating_sub(members.iter().filter(|member| member.is_voter).count());
+        }
+        verdict.are_marks_void = 2 * marked_voters > voters && marked.clone().next().is_some();
         verdict.is_disputed = dispute.is_some();
         let disputed = verdict.alarm.take().filter(|_| verdict.is_disputed);
         verdict.alarm = describe_marks(members).or(disputed).or(mismatch);

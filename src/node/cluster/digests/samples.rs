@@ -16,6 +16,8 @@ pub struct OwnSamples {
     history: VecDeque<DigestSample>,
     /// The logged samples that the shards have not reached yet, by log index.
     awaited: BTreeMap<u64, DigestSample>,
+    /// The samples before this index do not count.
+    first_index: u64,
     /// The index of the last sample in the log, or on its way there.
     pub(super) logged_index: u64,
     mark: Option<Mark>,
@@ -34,6 +36,7 @@ impl OwnSamples {
             partial: BTreeMap::new(),
             history: VecDeque::new(),
             awaited: BTreeMap::new(),
+            first_index: 0,
             logged_index: 0,
             mark,
         }
@@ -48,6 +51,15 @@ impl OwnSamples {
     pub(super) fn clear(&mut self) {
         self.mark = None;
         self.history.clear();
+    }
+
+    /// Disregards the samples before `index`, and a mark that one of them has caused.
+    pub fn forget_before(&mut self, index: u64) {
+        if index > self.first_index {
+            self.first_index = index;
+            self.mark.take_if(|mark| mark.logged.index < index);
+            self.history.retain(|sample| sample.index >= index);
+        }
     }
 
     pub(super) fn history(&self) -> &VecDeque<DigestSample> {
@@ -74,6 +86,10 @@ impl OwnSamples {
         }
         let (digest, slowest_shard_us) = (partial.digest, partial.slowest_shard_us);
         let sample = DigestSample { digest, ..part };
+        if sample.index < self.first_index {
+            self.partial.remove(&sample.index);
+            return None;
+        }
         if let Some(logged) = self.awaited.remove(&sample.index) {
             self.check(sample, logged);
         }

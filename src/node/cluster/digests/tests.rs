@@ -226,6 +226,34 @@ fn marks_are_void_if_most_voters_replay_the_log_differently() {
 }
 
 #[test]
+fn void_marks_stay_void_while_a_voter_is_down() {
+    let mut members = Members::new(2);
+    let logged = encode_for_log(&[sample_at(1, "a")]);
+    members
+        .nodes
+        .iter()
+        .for_each(|node| node.add_logged_digests(&logged));
+    assert_eq!(members.state_after("bb"), "AA");
+    members.nodes.pop();
+    assert_eq!(members.state_after("c"), "A");
+}
+
+#[test]
+fn digests_from_before_a_recovery_mark_nobody() {
+    let node = DigestChecker::new(1, None);
+    node.add_logged_digests(&encode_for_log(
+        &[1, 2, 3].map(|index| sample_at(index, "a")),
+    ));
+    let marked_index = |index| {
+        node.add_shard_digest(sample_at(index, "b"), 1);
+        node.mark().map(|mark| mark.logged.index)
+    };
+    assert_eq!(marked_index(1), Some(1));
+    node.forget_before(3);
+    assert_eq!([marked_index(2), marked_index(3)], [None, Some(3)]);
+}
+
+#[test]
 fn a_single_node_checks_its_replay_against_the_digests_that_it_logged() {
     let first_run = DigestChecker::new(1, None);
     first_run.add_shard_digest(sample_at(1, "a"), 1);
