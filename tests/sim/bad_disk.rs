@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate::rt::sim;
 use quorate::rt::sim::storage::{Device, Health};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Cores};
 use crate::nemesis::{Fault, all_nodes_are_voters, sleep_random_ms, transfer_leadership};
 use crate::outages;
 use crate::run::Plan;
@@ -86,7 +86,7 @@ fn a_cluster_with_one_full_or_stalled_disk_elects_a_leader_and_serves_clients() 
         let mut plan = Plan::three_nodes(seed, &[Fault::BadDisk]);
         plan.setup.has_witness = seed % 3 == 1;
         plan.setup.has_zones = seed % 3 == 2;
-        plan.setup.cores = [1, 3][seed as usize % 2];
+        plan.setup.cores = [Cores::One, Cores::Mixed][seed as usize % 2];
         plan.duration = Duration::from_secs(3);
         crate::seeds::expect_scenario_passes(&plan);
     }

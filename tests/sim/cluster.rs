@@ -47,8 +47,10 @@ pub struct ClusterSetup {
     pub transactions: Option<crate::transactions::TransactionFaults>,
     /// Replaces the random choice of where the faults of slot moves strike.
     pub move_ambush: Option<MoveAmbush>,
-    pub cores: usize,
-    pub has_dedicated_raft_core: bool,
+    pub cores: Cores,
+    /// Each data node has a client of the module `pipelines`, which pauses for less than this. Runs with several groups
+    /// start their own.
+    pub pipeline_think_ms: Option<u64>,
     /// The nodes' `durability` setting: `low`, `medium`, `high` or `all`.
     pub durability: &'static str,
     /// A deliberate bug: Raft votes are not synced to disk.
@@ -69,6 +71,27 @@ pub struct ClusterSetup {
     /// Whether every acknowledgement is checked against the contents of the simulated disks. Disabled only to test that
     /// the history checkers detect a bug without this check.
     pub checks_acks_against_disks: bool,
+}
+
+/// The cores of the nodes.
+#[derive(Debug, Clone, Copy)]
+pub enum Cores {
+    /// A single core, with Raft and one shard.
+    One,
+    /// The nodes differ, and each changes at every start.
+    Mixed,
+}
+
+impl Cores {
+    fn layout(self, machine: &Machine) -> Layout {
+        let layouts: &[(usize, bool)] = match self {
+            Cores::One => &[(1, false)],
+            Cores::Mixed => &[(4, false), (1, false), (2, false), (4, true), (3, true)],
+        };
+        let (cores, is_dedicated) =
+            layouts[(machine.number + machine.start_count.get()) as usize % layouts.len()];
+        Layout::new(cores, is_dedicated)
+    }
 }
 
 impl ClusterSetup {
@@ -188,8 +211,12 @@ impl Cluster {
                 wiped_checkpoint: Cell::new(None),
             })
         };
+        let machines = Vec::from_iter((1..=setup.nodes).map(machine));
+        for machine in machines.iter().cloned() {
+            sim::at_exit(move || drop((machine.running_node.take(), machine.connections.take())));
+        }
         Rc::new(Cluster {
-            machines: (1..=setup.nodes).map(machine).collect(),
+            machines,
             setup,
             pending_membership_changes: Cell::new(0),
             has_changed_voters: Cell::new(false),
@@ -331,7 +358,7 @@ impl Cluster {
         machine.started_ns.set(History::now_ns());
         let start = machine.start_count.get();
         let config = self.config(machine);
-        let layout = Layout::new(self.setup.cores, self.setup.has_dedicated_raft_core);
+        let layout = self.setup.cores.layout(machine);
         let core_connections: Vec<_> = (0..layout.cores).map(|_| SimConnections::new()).collect();
         *machine.connections.borrow_mut() = core_connections.clone();
         let process = sim::start_process(machine.number, async move {

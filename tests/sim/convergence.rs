@@ -200,7 +200,9 @@ async fn check_machine_serves(
     let cluster = worker.cluster.clone();
     let started = Instant::now();
     let mut session = machine.connect();
-    for request in FinalRequest::all(generations, cluster.setup.has_multiple_groups()) {
+    let has_pipelines =
+        cluster.setup.has_multiple_groups() || cluster.setup.pipeline_think_ms.is_some();
+    for request in FinalRequest::all(generations, has_pipelines) {
         let mut reason = "the node is down".to_string();
         loop {
             if let Some(open) = &session {

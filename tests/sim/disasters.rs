@@ -17,7 +17,7 @@ use quorate::base::slot::SlotRange;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
-use crate::cluster::{Cluster, ClusterSetup, Machine, address};
+use crate::cluster::{Cluster, ClusterSetup, Cores, Machine, address};
 use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::nemesis::{heal_partitions, isolate, restart_later, sleep_random_ms};
@@ -52,7 +52,8 @@ pub fn plan(seed: u64) -> Plan {
     let cohort = (seed / 4 % 2) as usize;
     plan.setup.nodes = 9;
     plan.setup.split_parent_cohorts = if bit(0) { &[0, 0] } else { &[0, 1] };
-    (plan.setup.cores, plan.setup.uses_lease_reads) = (if bit(1) { 3 } else { 1 }, bit(2));
+    (plan.setup.cores, plan.setup.uses_lease_reads) =
+        (if bit(1) { Cores::Mixed } else { Cores::One }, bit(2));
     plan.disaster = Some(Disaster {
         failed_cohort: cohort,
         splits_seen_by_survivor: [Some(0), Some(1), Some(2), None][seed as usize % 4]
@@ -175,6 +176,7 @@ impl Disaster {
         Ok(RunStats {
             keyspace_checks: 0,
             listener_checks: 0,
+            leaked_nodes: 0,
             steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests: history.request_counts.get(),
@@ -311,6 +313,7 @@ impl Disaster {
         isolate(cluster, first.number);
         restart_later(cluster, first, 100);
         run_for(cluster, 1).await?;
+        cluster.entry_tracker.restorer_id.set(Some(first.node_id()));
         cluster.kill(first);
         heal_partitions(cluster);
         let live_node = &cluster.cohort(1 - self.failed_cohort)[0];

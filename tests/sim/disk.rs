@@ -255,6 +255,17 @@ struct DiskLogState {
     log_write_done: Rc<Cell<bool>>,
 }
 
+thread_local! {
+    /// The logs of this thread's simulation that have not been dropped. Most of a node refers to its log.
+    pub static LIVE_LOG_COUNT: Cell<u64> = const { Cell::new(0) };
+}
+
+impl Drop for DiskLogState {
+    fn drop(&mut self) {
+        LIVE_LOG_COUNT.set(LIVE_LOG_COUNT.get() - 1);
+    }
+}
+
 struct SyncWaiter {
     change_count: u64,
     done: AppendCallback,
@@ -270,6 +281,7 @@ impl DiskLog {
         }
         disk.has_unsynced_acks.set(false);
         disk.has_failed.set(false);
+        LIVE_LOG_COUNT.set(LIVE_LOG_COUNT.get() + 1);
         let inner = Rc::new(DiskLogState {
             disk: disk.clone(),
             synced_index: Cell::new(content.last().map_or(0, |last| last.index)),

@@ -40,6 +40,8 @@ pub struct EntryTracker {
     /// A forced recovery has reduced the cluster to one voter, and the other nodes have not all rejoined and caught up
     /// yet.
     pub is_recovering: Cell<bool>,
+    /// The node id under which a restore has written its entries, which belong to no group's history.
+    pub restorer_id: Cell<Option<u64>>,
 }
 
 struct TrackedEntry {
@@ -235,7 +237,10 @@ pub fn install_checks(cluster: &Rc<Cluster>) {
         };
         let machine = cluster.machine(sim::current().machine);
         let (entry_tracker, node) = (&cluster.entry_tracker, machine.number);
-        if machine.is_restoring.get() {
+        let restorer_id = entry_tracker.restorer_id.get();
+        let is_restored =
+            matches!(promise, Guarantee::Committed(last) if Some(last.leader) == restorer_id);
+        if machine.is_restoring.get() || is_restored {
             return;
         }
         if let Guarantee::Committed(last) = promise {

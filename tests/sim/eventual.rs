@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
-use crate::cluster::{Cluster, Machine};
+use crate::cluster::{Cluster, Cores, Machine};
 use crate::nemesis::{isolate, reset_all_links, sleep_random_ms};
 use crate::reply::Reply;
 use crate::run::Plan;
@@ -185,7 +185,8 @@ enum RoundFault {
 
 async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), String> {
     let mut setup = Plan::three_nodes(seed, &[]).setup;
-    (setup.has_eventually_consistent_db, setup.cores) = (true, [1, 3][seed as usize % 2]);
+    (setup.has_eventually_consistent_db, setup.cores) =
+        (true, [Cores::One, Cores::Mixed][seed as usize % 2]);
     let cluster = Cluster::new(setup);
     cluster.machines.iter().for_each(|one| cluster.start(one));
     let oracle = Rc::new(Oracle::default());
@@ -303,7 +304,7 @@ fn eventually_consistent_databases_converge_under_faults() {
 /// Injects a bug to show that the checks can fail.
 #[test]
 fn checkers_detect_tombstones_that_are_purged_too_early() {
-    let found = (0..10).find_map(|seed| {
+    let found = (0..40).find_map(|seed| {
         run(
             seed,
             &[RoundFault::Partition],

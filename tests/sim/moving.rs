@@ -16,7 +16,7 @@ use quorate::rt::sim::Bug;
 use quorate::rt::sim::storage::Device;
 use quorate::rt::{self, sim};
 
-use crate::cluster::{Cluster, Machine};
+use crate::cluster::{Cluster, Cores, Machine};
 use crate::nemesis::{sleep_random_ms, spawn_on_node};
 use crate::planted_bugs::expect_bug_detected;
 use crate::reply::Reply;
@@ -489,12 +489,21 @@ fn checkers_detect_a_target_that_owns_slots_before_the_decision() {
 
 #[test]
 fn checkers_detect_a_decision_that_rests_on_an_earlier_pause() {
-    let ambush = (
-        SplitFault::Stall(Device::Log),
-        MoveAmbush(MoveStage::Paused, Victims::OtherGroups),
-    );
+    // Few stalls outlast a pause, so these runs are longer.
+    let broken = |seed| {
+        let mut plan = two_groups(seed);
+        (plan.bug, plan.duration) = (Some(Bug::DecideOnEarlierPause), Duration::from_secs(15));
+        plan.setup.move_ambush = Some(MoveAmbush(MoveStage::Paused, Victims::OtherGroups));
+        plan.setup.cores = Cores::One;
+        plan.split_faults.push(SplitFault::Stall(Device::Log));
+        plan
+    };
     let symptoms = ["digests of a move differ", "not linearizable"];
-    expect_move_bug_detected(Bug::DecideOnEarlierPause, Some(ambush), &symptoms);
+    let is_symptom = |reason: &str| symptoms.iter().any(|symptom| reason.contains(symptom));
+    expect_bug_detected("DecideOnEarlierPause", broken, is_symptom, |plan| Plan {
+        bug: None,
+        ..plan
+    });
 }
 
 #[test]

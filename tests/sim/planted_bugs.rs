@@ -99,7 +99,6 @@ fn checkers_detect_stalled_reads_after_an_election() {
 }
 
 #[test]
-#[ignore = "takes long to find"]
 fn checkers_detect_a_read_confirmed_by_a_stale_response() {
     for uses_lease_reads in [false, true] {
         let broken = |seed| {
@@ -136,4 +135,29 @@ fn checkers_detect_a_vote_that_is_not_synced() {
             plan
         },
     );
+}
+
+/// A planted bug in the order of a pipeline must be found in a single group.
+fn expect_reordering_detected(bug: Bug, fault: Fault) {
+    let broken = |seed| {
+        let mut plan = Plan::three_nodes(seed, &[fault]);
+        plan.setup.pipeline_think_ms = Some(30);
+        plan.bug = Some(bug);
+        plan
+    };
+    let is_symptom = |reason: &str| reason.contains("has overtaken");
+    expect_bug_detected(&format!("{bug:?}"), broken, is_symptom, |plan| Plan {
+        bug: None,
+        ..plan
+    });
+}
+
+#[test]
+fn checkers_detect_a_read_that_is_proxied_past_a_later_write() {
+    expect_reordering_detected(Bug::ProxyReadPastWrite, Fault::Full(Device::Log));
+}
+
+#[test]
+fn checkers_detect_a_read_that_outlasts_a_later_uncertain_write() {
+    expect_reordering_detected(Bug::KeepReadBeforeUncertainWrite, Fault::MissedEntries);
 }

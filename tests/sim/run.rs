@@ -5,16 +5,17 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures::future::{join, join_all};
+use futures::future::{LocalBoxFuture, join, join_all};
 
 use quorate::raft::display_term;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::check;
-use crate::cluster::{Cluster, ClusterSetup};
+use crate::cluster::{Cluster, ClusterSetup, Cores};
 use crate::convergence;
 use crate::disasters::Disaster;
+use crate::disk::LIVE_LOG_COUNT;
 use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::moving::MoveCounts;
@@ -68,6 +69,8 @@ pub struct RunStats {
     pub keyspace_checks: u64,
     /// The number of events that reached a blocked, tracking or subscribed client of `listeners`.
     pub listener_checks: u64,
+    /// The number of nodes whose memory outlives the simulation.
+    pub leaked_nodes: u64,
 }
 
 impl Plan {
@@ -80,8 +83,7 @@ impl Plan {
                 .wrapping_add(1442695040888963407);
             (state >> 33) % bound
         };
-        let (cores, has_dedicated_raft_core) =
-            [(1, false), (1, false), (3, false), (4, true)][below(4) as usize];
+        let cores = [Cores::One, Cores::Mixed, Cores::Mixed, Cores::Mixed][below(4) as usize];
         let setup = ClusterSetup {
             nodes: [3, 3, 3, 5][below(4) as usize],
             groups: 1,
@@ -91,7 +93,7 @@ impl Plan {
             transactions: None,
             move_ambush: None,
             cores,
-            has_dedicated_raft_core,
+            pipeline_think_ms: Some(400),
             durability: ["high", "high", "low", "medium"][below(4) as usize],
             skips_vote_sync: false,
             uses_lease_reads: false,
@@ -133,8 +135,8 @@ impl Plan {
                 is_cluster_scope: false,
                 transactions: None,
                 move_ambush: None,
-                cores: 1,
-                has_dedicated_raft_core: false,
+                cores: Cores::Mixed,
+                pipeline_think_ms: None,
                 durability: "high",
                 skips_vote_sync: false,
                 uses_lease_reads: false,
@@ -190,7 +192,38 @@ impl Plan {
 and: {other}"
             )),
             (Some(Err(reason)), Ok(_)) => Err(reason),
-            (_, result) => result,
+            (_, result) => result.map(|stats| RunStats {
+                leaked_nodes: LIVE_LOG_COUNT.get(),
+                ..stats
+            }),
+        }
+    }
+
+    /// Starts the clients that every run has. `clients` counts those that have not ended.
+    fn start_clients(&self, worker: &impl Fn(u64, u64) -> Worker, clients: &Rc<Cell<u64>>) {
+        let spawn = |client: LocalBoxFuture<'static, ()>| {
+            let clients = clients.clone();
+            clients.update(|count| count + 1);
+            rt::spawn(async move {
+                client.await;
+                clients.update(|count| count - 1);
+            });
+        };
+        let (nodes, is_partitioned) = (self.setup.nodes, self.setup.has_multiple_groups());
+        let writers = if is_partitioned { 1 } else { 2 };
+        for id in 1..=(writers + u64::from(self.has_read_only_clients)) * nodes {
+            let worker = worker(1 + id % nodes, id);
+            spawn(match id > writers * nodes {
+                true => Box::pin(worker.run_read_workload()),
+                false => Box::pin(worker.run_mixed_workload()),
+            });
+        }
+        if let Some(think_ms) = self.setup.pipeline_think_ms.filter(|_| !is_partitioned) {
+            for machine in 1..=nodes - u64::from(self.setup.has_witness) {
+                spawn(Box::pin(
+                    Rc::new(worker(machine, 0)).run_pipelines(u64::MAX, think_ms),
+                ));
+            }
         }
     }
 
@@ -210,23 +243,7 @@ and: {other}"
             id,
         };
         let clients = Rc::new(Cell::new(0));
-        let writers = match self.setup.has_multiple_groups() {
-            true => 1,
-            false => 2,
-        };
-        for id in 1..=(writers + u64::from(self.has_read_only_clients)) * self.setup.nodes {
-            let is_reader = id > writers * self.setup.nodes;
-            let worker = worker(1 + id % self.setup.nodes, id);
-            let clients = clients.clone();
-            clients.set(clients.get() + 1);
-            rt::spawn(async move {
-                match is_reader {
-                    true => worker.run_read_workload().await,
-                    false => worker.run_mixed_workload().await,
-                }
-                clients.set(clients.get() - 1);
-            });
-        }
+        self.start_clients(&worker, &clients);
         let global_clients = GlobalClients::new(worker(1, 0));
         if self.setup.has_multiple_groups() {
             let worker = worker.clone();
@@ -294,6 +311,7 @@ and: {other}"
             moves: cluster.move_counts.get(),
             listener_checks: cluster.listener_check_count.get(),
             keyspace_checks: cluster.keyspace_check_count.get(),
+            leaked_nodes: 0,
         })
     }
 }

@@ -194,7 +194,6 @@ fn checkers_detect_a_fan_out_without_the_coverage_check() {
 }
 
 #[test]
-#[ignore = "takes long to find"]
 fn checkers_detect_an_unreported_gap_in_an_event_stream() {
     let broken = |seed| {
         let mut plan = moving::two_groups(seed);

@@ -305,6 +305,21 @@ fn a_seed_runs_deterministically() {
 }
 
 #[test]
+fn a_simulation_frees_its_nodes() {
+    for plan in (0..4)
+        .map(swarm::plan)
+        .chain([splits::plan(0), disasters::plan(0)])
+    {
+        assert_eq!(
+            plan.run().map(|stats| stats.leaked_nodes),
+            Ok(0),
+            "{}",
+            describe_plan(&plan)
+        );
+    }
+}
+
+#[test]
 #[ignore = "long; configured by QUORATE_SIM_STEPS, QUORATE_SIM_SEED"]
 fn default_seeds_pass_in_a_long_run() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);

@@ -9,7 +9,7 @@ use quorate::rt::sim::Bug;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::ClusterSetup;
+use crate::cluster::{ClusterSetup, Cores};
 use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault};
 use crate::run::Plan;
 use crate::seeds::{env_number, run_seeds_in_parallel, seed_count, with_env_overrides};
@@ -20,11 +20,10 @@ const DEFAULT_SEED_COUNT: u64 = 200;
 /// Derives a plan from `seed`.
 pub fn plan(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed);
-    let (shards, has_dedicated_raft_core) = (rng.random_range(1..=4), rng.random_ratio(1, 3));
     let setup = ClusterSetup {
         nodes: [3, 3, 3, 5][rng.random_range(0..4)],
-        cores: shards + usize::from(has_dedicated_raft_core),
-        has_dedicated_raft_core,
+        cores: [Cores::One, Cores::Mixed, Cores::Mixed, Cores::Mixed][rng.random_range(0..4)],
+        pipeline_think_ms: Some(400),
         durability: ["low", "medium", "high", "high", "high", "all"][rng.random_range(0..6)],
         uses_lease_reads: rng.random_ratio(1, 3),
         is_memory_full: rng.random_ratio(1, 4),
@@ -90,7 +89,6 @@ fn expect_bug_detected(bug: Bug, symptoms: &[&str]) {
 }
 
 #[test]
-#[ignore = "takes long to find"]
 fn checkers_detect_a_vote_saved_before_earlier_appends_are_on_disk() {
     expect_bug_detected(Bug::VoteOvertakesAppends, &["is not on its disk"]);
 }
@@ -121,7 +119,6 @@ fn checkers_detect_a_vote_for_a_candidate_with_a_shorter_log() {
 }
 
 #[test]
-#[ignore = "takes long to find"]
 fn checkers_detect_a_checkpoint_acknowledged_before_it_is_installed() {
     expect_bug_detected(
         Bug::AcknowledgeCheckpointBeforeInstall,
@@ -130,7 +127,6 @@ fn checkers_detect_a_checkpoint_acknowledged_before_it_is_installed() {
 }
 
 #[test]
-#[ignore = "takes long to find"]
 fn checkers_detect_a_lease_that_never_expires() {
     let symptoms = ["stale read index", "not linearizable"];
     expect_bug_detected(Bug::LeaseNeverExpires, &symptoms);

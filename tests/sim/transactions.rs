@@ -321,7 +321,6 @@ fn checkers_detect_a_commit_that_is_forgotten_too_early() {
 }
 
 #[test]
-#[ignore = "takes long to find"]
 fn checkers_detect_a_commit_after_an_abort() {
     expect_detected(
         Bug::CommitAfterAbort,

@@ -114,6 +114,11 @@ impl Proxy {
         let writers: HashSet<_> = sent
             .flat_map(|batch| batch.origin.callers.iter().map(connection))
             .collect();
+        #[cfg(feature = "sim")]
+        let writers = match crate::rt::sim::has_bug(crate::rt::sim::Bug::ProxyReadPastWrite) {
+            true => HashSet::new(),
+            false => writers,
+        };
         let may_proxy = |batch: &&mut Batch| {
             batch.is_unsent()
                 && !batch

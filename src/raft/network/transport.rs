@@ -203,6 +203,8 @@ impl Transport {
             running_tasks: Cell::new(0),
             stop_waker: RefCell::new(None),
         }));
+        #[cfg(feature = "sim")]
+        transport.break_cycles_at_exit();
         crate::rt::spawn(super::inbound::accept_loop(transport.0.clone(), listener));
         if !loopback_only {
             transport.0.listen_dual_stack();
@@ -397,6 +399,18 @@ impl Transport {
             }
         })
         .await;
+    }
+
+    #[cfg(feature = "sim")]
+    fn break_cycles_at_exit(&self) {
+        let state = self.0.clone();
+        crate::rt::sim::at_exit(move || {
+            drop((
+                state.handlers.take(),
+                state.call_handler_without_group.take(),
+            ));
+            drop((state.links.take(), state.inbound.take()));
+        });
     }
 
     pub(super) fn request(

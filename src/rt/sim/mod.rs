@@ -134,6 +134,10 @@ pub enum Bug {
     CommitAfterAbort,
     /// The decider forgets a commit while a participant still holds its lock.
     ForgetUnconfirmedCommits,
+    /// A node proxies a read to the leader although it has already forwarded a later write of that connection.
+    ProxyReadPastWrite,
+    /// A read stays queued when a later write of its connection leaves the queue with an unknown outcome.
+    KeepReadBeforeUncertainWrite,
 }
 
 /// All state of one simulation.
@@ -154,6 +158,7 @@ struct World {
     net: net::Net,
     /// Keyed by machine and device.
     device_health: RefCell<BTreeMap<(u64, storage::Device), storage::Health>>,
+    exit_hooks: RefCell<Vec<Box<dyn FnOnce()>>>,
 }
 
 thread_local! {
@@ -208,6 +213,7 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
         injected_bug: Cell::new(None),
         net: net::Net::default(),
         device_health: RefCell::default(),
+        exit_hooks: RefCell::default(),
     }));
     WORLD.with(|slot| *slot.borrow_mut() = Some(world));
     MONOTONIC_CLOCK_NS.set(Some(world.now_ns.get()));
@@ -283,15 +289,22 @@ impl World {
     /// Drops every task while the world is still accessible to destructors.
     fn shutdown(&self) {
         loop {
-            let all = self.tasks.borrow_mut().take_all();
-            if all.is_empty() {
+            let (all, hooks) = (self.tasks.borrow_mut().take_all(), self.exit_hooks.take());
+            if all.is_empty() && hooks.is_empty() {
                 break;
             }
             drop(all);
+            hooks.into_iter().for_each(|hook| hook());
         }
+        self.tasks.take();
         self.timers.take();
         self.net.clear();
     }
+}
+
+/// Runs `hook` when the simulation ends. A killed node never stops, so this is where it breaks its reference cycles.
+pub fn at_exit(hook: impl FnOnce() + 'static) {
+    world().exit_hooks.borrow_mut().push(Box::new(hook));
 }
 
 /// Starts a task of the running process. As with both real executors, a node's task runs until it first waits before

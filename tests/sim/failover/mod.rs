@@ -10,7 +10,7 @@ use quorate::rt;
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::sim::{self, Bug, net};
 
-use crate::cluster::{Cluster, Machine};
+use crate::cluster::{Cluster, Cores, Machine};
 use crate::convergence::heal_and_converge;
 use crate::nemesis::{cut_link, heal_link, sleep_random_ms, spawn_on_node, update_link};
 use crate::record::History;
@@ -96,7 +96,7 @@ impl Scenario {
             Scenario::KillWhileProxying => 5,
             _ => 3 * groups,
         };
-        setup.cores = [1, 3][seed as usize % 2];
+        setup.cores = [Cores::One, Cores::Mixed][seed as usize % 2];
         // Odd seeds turn lease reads on at runtime.
         setup.uses_lease_reads = matches!(self, Scenario::FalseAlarm) && seed.is_multiple_of(2);
         setup.checks_acks_against_disks = bug.is_none();
