@@ -1,8 +1,8 @@
 //! Integration tests with the real binary, real sockets and real clients.
 //!
 //! All tests are in one binary, because linking dominates the build time. Each test uses `kit` to start its own servers
-//! on free loopback ports, in its own directory, and to stop them by process id. Most tests run with one core and with
-//! four shards (unpinned if the machine has fewer CPUs). Slow tests are ignored; `scripts/test --long` runs them.
+//! on free loopback ports, in its own directory, and to stop them by process id. Nodes have several shards, and those
+//! of a cluster have different numbers of cores, unless a test asks otherwise. Slow tests are ignored; `scripts/test --long` runs them.
 
 mod kit;
 

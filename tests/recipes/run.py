@@ -12,15 +12,18 @@ bash unchanged, and must exit with status 0. Variables carry over to later lines
 A line that starts a server gets its own terminal and machine: it runs in the background, in a new directory with a
 copy of the files made so far. The next other line waits until all servers answer.
 
-`quorate` is BINARY. `cargo` is a shim that accepts only `cargo run --release`, and runs BINARY: nothing is compiled.
+`quorate` is BINARY, with `--cores` added for a server. `cargo` is a shim that accepts only `cargo run --release`, and
+runs it: nothing is compiled.
 
 Each recipe has its own network, mount and PID namespaces. So it can use fixed ports and the addresses in ADDRESSES
 and HOSTS, reaches nothing else, and leaves no process behind. Results are printed as cargo prints them, and skips go
 to QUORATE_SKIPS, so that scripts/test counts both.
 """
 
+import itertools
 import os
 import re
+import shlex
 import shutil
 import socket
 import ssl
@@ -35,6 +38,8 @@ ROOT = Path(__file__).resolve().parents[2]
 ADDRESSES = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"]
 HOSTS = {"localhost": "127.0.0.1", "old": "127.0.0.2", "new": "127.0.0.3"}
 PORT = 6379
+# The servers take turns, so that they have several shards, and differ.
+CORES = [3, 4, 2]
 # Both only detect a hang.
 COMMAND_TIMEOUT_S = 20
 RECIPE_TIMEOUT_S = 60
@@ -194,7 +199,9 @@ class Shell:
         self.home.mkdir()
         programs = folder / "bin"
         programs.mkdir()
-        (programs / "quorate").symlink_to(binary)
+        (programs / "quorate").write_text(f'#!/bin/sh\nexec {shlex.quote(str(binary))} "$@" $RECIPE_OPTIONS\n')
+        (programs / "quorate").chmod(0o755)
+        self.cores = itertools.cycle(CORES)
         (programs / "cargo").write_text('#!/bin/sh\n[ "$*" = "run --release" ] && exec quorate\nexit 1\n')
         (programs / "cargo").chmod(0o755)
         self.env = {"PATH": f"{programs}:{os.environ['PATH']}", "HOME": str(self.home)}
@@ -235,9 +242,10 @@ class Shell:
         bind = re.search(r"--bind (\S+)", line)
         host = bind[1] if bind else "127.0.0.1"
         machine = shutil.copytree(self.home, self.folder / host, dirs_exist_ok=True)
+        env = {**self.env, "RECIPE_OPTIONS": f"--cores {next(self.cores)}"}
         with open(self.folder / f"{host}.log", "w") as log:
             server = subprocess.Popen(
-                ["bash", "-c", line], cwd=machine, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                ["bash", "-c", line], cwd=machine, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         self.starting.append((host, server))
 
@@ -265,7 +273,7 @@ def run_isolated(name: str, binary: Path, folder: Path) -> int:
     hosts = folder / "hosts"
     hosts.write_text("".join(f"{address} {host}\n" for host, address in HOSTS.items()))
     subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
-    # A node takes every CPU by default, and these all share one machine.
+    # The tools take every CPU by default, and these all share one machine.
     os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])
     recipe = RECIPES[name]
     shell = Shell(folder, binary)

@@ -281,7 +281,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "takes long"]
     fn every_member_of_a_large_value_is_moved_in_short_slices() {
         const MEMBERS: u64 = 5000;
         for value in large_values(MEMBERS) {
@@ -334,7 +333,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "takes long"]
     fn compaction_takes_a_quarter_of_the_time_whatever_an_entry_costs() {
         for check_cost in [MICROSECOND / 10, MICROSECOND, 20 * MICROSECOND] {
             let (mut compactor, request) = (Compactor::new(check_cost), 30 * MICROSECOND);

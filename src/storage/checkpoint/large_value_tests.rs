@@ -196,7 +196,6 @@ fn read_rdb(file: &[u8]) -> Vec<(Vec<u8>, u64, Vec<u8>)> {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn a_large_value_is_exported_like_a_small_one() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();

@@ -86,7 +86,7 @@ fn custom_values_behave_like_built_in_types() {
         let restore = |client: &mut TestClient| {
             client.call(&[b"RESTORE", &b"c"[..], b"0", &dump, b"REPLACE"])
         };
-        let refused = restore(&mut Server::start(1, &[]).client());
+        let refused = restore(&mut Server::start(&[]).client());
         assert!(refused.is_error("ERR a value of the type 'notes' of an application"));
 
         // The values survive recovery from the log, from a checkpoint, and from both.

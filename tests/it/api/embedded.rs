@@ -198,7 +198,7 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
         .unwrap();
     node.ready().wait().unwrap();
     assert!(node.execute(["SET", "a", "1"]).wait().unwrap().is_ok());
-    let server = Server::start(2, &["--join", &address, "--cluster-secret", "s3"]);
+    let server = Server::with_cores(2, &["--join", &address, "--cluster-secret", "s3"]);
     let voters = || {
         let members = node.cluster().members;
         members.iter().filter(|member| member.voter).count()
@@ -426,7 +426,7 @@ fn all_calls_of_a_session_fail_after_one_no_quorum_timeout() {
         .start()
         .unwrap();
     node.ready().wait().unwrap();
-    let server = Server::start(1, &["--join", &address, "--cluster-secret", "s3"]);
+    let server = Server::start(&["--join", &address, "--cluster-secret", "s3"]);
     eventually("the server becomes a voter", || {
         node.cluster()
             .members

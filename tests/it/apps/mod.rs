@@ -34,7 +34,7 @@ fn check_single_node(interpreter: &Path, script: &str) {
     std::thread::scope(|scope| {
         for cores in CORE_COUNTS {
             scope.spawn(move || {
-                let server = Server::start(cores, &[]);
+                let server = Server::with_cores(cores, &[]);
                 let address = format!("127.0.0.1:{}", server.port());
                 let output = run_program(
                     interpreter,
@@ -92,7 +92,6 @@ fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn celery_works_on_a_single_node() {
     check_single_node(&python(), "celery_jobs.py");
 }
@@ -159,7 +158,6 @@ fn pydocket_works_on_a_single_node_and_through_a_follower() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn celery_survives_a_leader_crash() {
     check_failover(&python(), "celery_jobs.py", Failover::ClientSide);
 }
@@ -197,7 +195,7 @@ fn all_applications_work_through_a_follower() {
 
 #[test]
 fn django_pipelines_celery_and_rq_run_through_splits_and_a_move() {
-    let mut cluster = Cluster::on_loopback(3, 1, &["--keyspace-scope", "cluster"]);
+    let mut cluster = Cluster::on_loopback(3, &["--keyspace-scope", "cluster"]);
     cluster.bootstrap(1);
     let mut command = timed_command(&python());
     command

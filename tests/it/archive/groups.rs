@@ -19,7 +19,7 @@ fn before(entry: &Json) -> String {
 
 /// Node 0 will have the key `b`, and node 1 the key `a`.
 fn start_with_keys(archive: &Archive) -> Cluster {
-    let mut cluster = Cluster::on_loopback(2, 1, &archive.args());
+    let mut cluster = Cluster::on_loopback(2, &archive.args());
     cluster.start(0, &["--keyspace-scope", "cluster"]);
     await_reply(&cluster, 0, "MSET a 0 b 0", "OK");
     await_reply(&cluster, 0, "SAVE", "OK");
@@ -203,7 +203,7 @@ fn a_forced_recovery_starts_a_timeline_even_if_the_log_continues_the_archive() {
 
 #[test]
 fn a_group_without_archive_dir_is_reported_and_fails_the_restore() {
-    let (archive, mut cluster) = (Archive::new(), Cluster::on_loopback(2, 1, &[]));
+    let (archive, mut cluster) = (Archive::new(), Cluster::on_loopback(2, &[]));
     cluster.start(0, &archive.args());
     await_reply(&cluster, 0, "SET a 1", "OK");
     split_off(&mut cluster, 1..2, 8192);

@@ -26,7 +26,7 @@ fn the_log_is_kept_during_an_outage_up_to_a_bound_and_then_a_gap_is_recorded() {
     };
     fs::create_dir(archive.scratch.path().join("folder")).unwrap();
     point_to("folder");
-    let mut cluster = Cluster::on_loopback(1, 3, &archive.args());
+    let mut cluster = Cluster::on_loopback(1, &archive.args()).with_cores(&[3]);
     cluster.start(0, &[]);
     let status = |cluster: &Cluster| run_tool(cluster, program(), &["status", &cluster.address(0)]);
     let times = [3, 6].map(|checkpoints| {
@@ -85,7 +85,7 @@ fn the_log_is_kept_during_an_outage_up_to_a_bound_and_then_a_gap_is_recorded() {
 
 #[test]
 fn a_learner_archives_if_the_leader_does_not_but_claims_nothing_without_it() {
-    let (archive, mut cluster) = (Archive::new(), Cluster::on_loopback(2, 1, &[]));
+    let (archive, mut cluster) = (Archive::new(), Cluster::on_loopback(2, &[]));
     cluster.start(0, &[]);
     let leader = cluster.address(0);
     cluster.start(
@@ -129,7 +129,9 @@ fn an_old_copy_of_the_directory_starts_a_new_timeline() {
     let times = ["node", "copy"].map(|name| {
         let (node, mut connection) = archive.start_node(name, &[]);
         archive.catch_up(1);
-        (0..10).for_each(|_| assert_eq!(connection.run(&format!("SET writer {name}")), ok()));
+        // Digests take some indexes too, so the first timeline is longer by a margin.
+        let writes = if name == "node" { 300 } else { 10 };
+        (0..writes).for_each(|_| assert_eq!(connection.run(&format!("SET writer {name}")), ok()));
         let time_ms = quiet_point();
         node.stop();
         (name, time_ms)
@@ -145,7 +147,7 @@ fn an_old_copy_of_the_directory_starts_a_new_timeline() {
     }
     let reused = format!(
         "--before-index {}",
-        archive.log("--command set")[6]["index"]
+        archive.log("--command set").last().unwrap()["index"]
     );
     archive.expect_refusal(&reused, &["--timeline"]);
     assert_eq!(
@@ -160,7 +162,7 @@ fn an_old_copy_of_the_directory_starts_a_new_timeline() {
 #[test]
 fn a_clock_that_was_a_year_ahead_prunes_nothing_and_hides_no_write() {
     let archive = Archive::new();
-    let mut cluster = Cluster::on_loopback(1, 1, &archive.args());
+    let mut cluster = Cluster::on_loopback(1, &archive.args());
     let times = [0, 365 * 86_400, 0].map(|shift_s| {
         let library = build_clock_shift_library(archive.scratch.path(), shift_s);
         cluster.start_with_env_var(0, &[], Some(("LD_PRELOAD", library.to_str().unwrap())));
@@ -189,7 +191,7 @@ fn a_clock_that_was_a_year_ahead_prunes_nothing_and_hides_no_write() {
 #[test]
 fn a_time_that_the_clock_passed_twice_is_refused() {
     let archive = Archive::new();
-    let mut cluster = Cluster::on_loopback(1, 1, &archive.args());
+    let mut cluster = Cluster::on_loopback(1, &archive.args());
     let time_ms = quiet_point() + 500_000;
     for shift_s in [0, 1000, 0, 2000] {
         let library = build_clock_shift_library(archive.scratch.path(), shift_s);
@@ -285,7 +287,7 @@ fn retention_leaves_a_base_with_large_values_and_key_versions() {
         ])
         .unwrap();
     archive.catch_up(1);
-    let (early_ms, early_index) = (quiet_point(), archive.log("")[0]["next_index"].clone());
+    let early_ms = quiet_point();
     assert_eq!(connection.run("CONFIG SET archive-keep 500ms"), ok());
     eventually("pruning", || {
         archive
@@ -316,9 +318,10 @@ fn retention_leaves_a_base_with_large_values_and_key_versions() {
         &format!("--until {early_ms}"),
         &["the archive starts later"],
     );
+    let first_index = &archive.log("")[0]["first_index"];
     archive.expect_refusal(
         "--before-index 3",
-        &[&format!("The nearest is --before-index {early_index}")],
+        &[&format!("The nearest is --before-index {first_index}")],
     );
     assert_eq!(
         archive

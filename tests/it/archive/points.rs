@@ -132,7 +132,7 @@ fn ten_points_restore_across_leader_changes_a_split_and_a_move() {
     let archive = Archive::new();
     ten_points_restore(
         &archive,
-        Cluster::on_loopback(4, 1, &archive.args()),
+        Cluster::on_loopback(4, &archive.args()),
         |cluster, point| match point {
             5 => split_off(cluster, 3..4, 8192),
             8 => move_slots(cluster, 0, "3000 4000 TO 8192"),
@@ -147,7 +147,7 @@ fn ten_points_restore_from_an_s3_server_across_an_outage() {
         location: "s3://bucket/größe 1".into(),
         ..Archive::new()
     };
-    let mut cluster = Cluster::on_loopback(3, 1, &archive.args());
+    let mut cluster = Cluster::on_loopback(3, &archive.args());
     let Some(server) = S3Server::start(&mut cluster) else {
         return;
     };

@@ -233,7 +233,7 @@ fn users_functions_settings_and_renames_are_restored_but_not_replicaof() {
 #[test]
 fn a_restored_cluster_stays_apart_from_the_original_and_its_archive() {
     let mut archive = Archive::new();
-    let mut cluster = Cluster::on_loopback(3, 1, &archive.args());
+    let mut cluster = Cluster::on_loopback(3, &archive.args());
     cluster.start(0, &[]);
     await_reply(&cluster, 0, "SET cluster old", "OK");
     archive.catch_up(1);
@@ -281,6 +281,9 @@ fn a_restore_reports_data_that_differs_from_the_logged_digests() {
     assert_eq!(connection.run("DEBUG SPOIL a"), ok());
     await_logged_sweep(|line| connection.run(line));
     archive.catch_up(1);
-    let exit = archive.restore_into(&archive.scratch.path().join("new"), "--until latest");
+    let exit = archive.restore_into(
+        &archive.scratch.path().join("new"),
+        "--until latest --allow-partial",
+    );
     expect_exit(&exit, 3, &["its replay differs at index"]);
 }

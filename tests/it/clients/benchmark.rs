@@ -63,7 +63,6 @@ fn redis_benchmark_succeeds_with_pipeline_depth_16() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn redis_benchmark_succeeds_with_pipeline_depth_64() {
     for_each_core_count(|server| {
         run_default_suite(
@@ -74,7 +73,6 @@ fn redis_benchmark_succeeds_with_pipeline_depth_64() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn redis_benchmark_succeeds_with_a_thousand_clients() {
     for_each_core_count(|server| {
         run_default_suite(&server, &["-n", "3000", "-c", "1000", "-P", "1"])

@@ -51,7 +51,7 @@ fn redis_cli_cluster_commands_work() {
 /// parse the topology.
 #[test]
 fn redis_benchmark_parses_the_cluster_topology() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let port = server.port().to_string();
     let output = timed_command(Path::new("redis-benchmark"))
         .args(["--cluster", "-p", &port])

@@ -9,7 +9,7 @@ use super::handoff::Writers;
 const NODE_COUNT: usize = 6;
 
 fn check_failovers(rounds: usize) {
-    let mut cluster = Cluster::on_loopback(NODE_COUNT, 1, &[]).with_cores(&[2, 1, 1, 2]);
+    let mut cluster = Cluster::on_loopback(NODE_COUNT, &[]).with_cores(&[2, 1, 1, 2]);
     let proxies =
         Vec::from_iter((0..NODE_COUNT).map(|node| TcpProxy::to_peer_port(&cluster, node)));
     let announced = |node: usize| format!("{}@{}", cluster.address(node), proxies[node].port());

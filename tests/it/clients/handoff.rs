@@ -62,7 +62,7 @@ impl Writers {
 /// machine.
 fn start_cluster(args: &[&str]) -> Cluster {
     let args = [&["--handoff-timeout", "20"], args].concat();
-    let mut cluster = Cluster::on_loopback_addresses(3, 1, &args).with_cores(&[2]);
+    let mut cluster = Cluster::on_loopback_addresses(3, &args).with_cores(&[2]);
     cluster.bootstrap(3);
     cluster
 }

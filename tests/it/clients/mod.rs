@@ -84,7 +84,7 @@ fn redis_py_client_side_caching_works() {
 
 #[test]
 fn redis_py_client_side_caching_works_through_a_follower() {
-    let mut cluster = Cluster::on_loopback(3, 2, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[2]);
     cluster.bootstrap(3);
     let ports = [cluster.follower(), cluster.leader()].map(|node| {
         let address = cluster.address(node);

@@ -60,7 +60,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
 
 #[test]
 fn cluster_clients_and_bullmq_keep_working_during_a_group_split_and_slot_moves() {
-    let mut cluster = Cluster::on_loopback(6, 1, &["--follower-mode", "redirect"]);
+    let mut cluster = Cluster::on_loopback(6, &["--follower-mode", "redirect"]);
     cluster.bootstrap(3);
     join_learners(&mut cluster, 3);
     let address = cluster.address(0);

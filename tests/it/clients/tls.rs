@@ -15,7 +15,7 @@ fn clients_connect_with_mutual_tls() {
         let mut args = certificates.server_args(port);
         args.extend(["--requirepass", "main"].map(String::from));
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let _server = Server::start(cores, &args);
+        let _server = Server::with_cores(cores, &args);
         let port = port.to_string();
 
         for (interpreter, script) in [(python(), "secured.py"), ("node".into(), "secured.js")] {
@@ -49,7 +49,7 @@ fn clients_connect_with_mutual_tls() {
                 "-c",
                 "4",
                 "-n",
-                "320",
+                "3000",
                 "-P",
                 pipeline,
                 "-t",

@@ -7,7 +7,7 @@ const OTHER_ARCHITECTURE_ENV: (&str, &str) = ("QUORATE_ARCHITECTURE", "vax");
 
 #[test]
 fn a_node_of_another_cpu_architecture_can_join_only_as_a_witness() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);

@@ -34,7 +34,7 @@ fn pop_reply(key: &str, element: &str) -> Value {
 #[test]
 fn a_push_through_any_node_unblocks_waiters_on_every_node() {
     for cores in [1, 4] {
-        let mut cluster = Cluster::on_loopback(3, cores, &[]);
+        let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[cores]);
         cluster.bootstrap(3);
         for push_at in 0..3 {
             let mut waiters: Vec<Connection> = (0..3)
@@ -120,7 +120,9 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
 #[test]
 fn installing_a_checkpoint_unblocks_waiters() {
     for cores in [1, 3] {
-        let Some(mut cluster) = Cluster::with_network(3, cores, &SMALL_LOG_ARGS) else {
+        let Some(mut cluster) =
+            Cluster::with_network(3, &SMALL_LOG_ARGS).map(|cluster| cluster.with_cores(&[cores]))
+        else {
             return;
         };
         cluster.bootstrap(3);

@@ -17,7 +17,8 @@ fn expect_term(cluster: &Cluster, term: u64) {
 
 #[test]
 fn a_short_stall_causes_no_election_and_a_long_one_replaces_the_leader() {
-    let cluster = Cluster::start_three_nodes(&[]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1]);
+    cluster.bootstrap(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let term = cluster.raft_number(leader, "raft_term");
     // A stalled follower causes no election. The delay also lets the leader open the extra connections on which a

@@ -11,7 +11,7 @@ fn a_follower_with_a_skewed_clock_expires_keys_by_the_leaders_clock() {
     let folder = tempfile::tempdir().unwrap();
     // Use a long election timeout, because a follower that loses its leader resets its measured clock skew.
     let args = ["--cluster-election-ms", "2000"];
-    let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[1, 1, 3]);
+    let mut cluster = Cluster::on_loopback(3, &args).with_cores(&[1, 1, 3]);
     cluster.start(0, &[]);
     let leader = cluster.address(0);
     assert_eq!(cluster.connect(0).run("DEBUG SET-ACTIVE-EXPIRE 0"), ok());

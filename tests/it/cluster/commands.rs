@@ -7,7 +7,7 @@ use crate::kit::{Cluster, Value, bulk, error, integer, ok};
 #[test]
 fn pipelined_replies_are_in_order_on_every_node() {
     for cores in [1, 5] {
-        let mut cluster = Cluster::on_loopback(3, cores, &[]);
+        let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[cores]);
         cluster.bootstrap(3);
         for node in 0..3 {
             // The pipeline mixes writes, reads, and commands that the node answers without Raft.

@@ -78,7 +78,7 @@ fn write_discovery_script(cluster: &Cluster, path: &Path) -> String {
 /// More nodes start at once than `--expect` asks for, and one of them is killed during the bootstrap.
 #[test]
 fn concurrent_starts_bootstrap_exactly_one_cluster() {
-    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    let mut cluster = Cluster::on_loopback(5, &[]);
     let folder = tempfile::tempdir().unwrap();
     let source = write_discovery_script(&cluster, &folder.path().join("nodes"));
     start_with_discovery(&mut cluster, 0..5, &source, "3");
@@ -93,7 +93,7 @@ fn concurrent_starts_bootstrap_exactly_one_cluster() {
 /// All nodes restart at new addresses; two of them swap addresses with each other.
 #[test]
 fn a_cluster_survives_a_change_of_all_addresses() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("nodes");
     let source = write_discovery_script(&cluster, &path);
@@ -111,7 +111,7 @@ fn a_cluster_survives_a_change_of_all_addresses() {
 #[test]
 fn former_followers_find_each_other_at_new_addresses() {
     for has_electable_node_moved in [true, false] {
-        let mut cluster = Cluster::on_loopback(3, 1, &[]);
+        let mut cluster = Cluster::on_loopback(3, &[]);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("nodes");
         let source = write_discovery_script(&cluster, &path);
@@ -140,7 +140,7 @@ fn former_followers_find_each_other_at_new_addresses() {
 
 #[test]
 fn nodes_find_each_other_by_dns() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let port = crate::kit::free_port();
     let names = |count: usize| {
         let mut args: Vec<String> = [
@@ -182,7 +182,7 @@ fn nodes_find_each_other_by_dns() {
 
 #[test]
 fn nodes_find_each_other_by_nats() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let port = crate::kit::free_port();
     let args = ["-a", "127.0.0.1", "-p", &port.to_string()].map(String::from);
     // The nodes start before the NATS server.

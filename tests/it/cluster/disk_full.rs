@@ -75,7 +75,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
     let Some(disk) = MountedFs::tmpfs(48 * 1024) else {
         return;
     };
-    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS[2..]);
+    let mut cluster = Cluster::on_loopback(3, &SMALL_LOG_ARGS[2..]);
     cluster.set_directory(0, &disk.data_dir());
     cluster.bootstrap(3);
     let node_id = cluster.raft_field(0, "raft_node_id");

@@ -46,7 +46,7 @@ fn await_idle_log(cluster: &Cluster, leader: usize) {
 /// reach the old leader, and must not acknowledge the entry. `degrade` fills or freezes the followers' disk.
 fn expect_pending_appends_unacknowledged(backend: &str, degrade: fn(&Volume)) {
     let args = [&SMALL_LOG_ARGS[2..], &["--log-backend", backend]].concat();
-    let mut cluster = Cluster::on_loopback(3, 1, &args);
+    let mut cluster = Cluster::on_loopback(3, &args);
     let Some(volume) = Volume::mount(256) else {
         return;
     };
@@ -105,7 +105,7 @@ fn fjall_logs_on_a_stalled_disk_acknowledge_no_unwritten_entry_across_an_electio
 
 #[test]
 fn a_node_with_a_full_disk_can_still_vote_serve_writes_and_shut_down() {
-    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS[2..]).with_cores(&[1, 1, 3]);
+    let mut cluster = Cluster::on_loopback(3, &SMALL_LOG_ARGS[2..]).with_cores(&[1, 1, 3]);
     let Some(volume) = Volume::mount(64) else {
         return;
     };

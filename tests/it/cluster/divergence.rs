@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use quorate::base::limits::DIGEST_SWEEP_MS_MIN;
 
-use crate::kit::{Cluster, Server, Value, bulk, eventually, field, format_reply, integer, ok};
+use crate::kit::{
+    Cluster, Server, Value, bulk, command, eventually, field, format_reply, integer, ok,
+};
 
 fn start_cluster() -> Cluster {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 2, 4]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 2, 4]);
     cluster.bootstrap(3);
     cluster
 }
@@ -33,7 +35,9 @@ fn run_script(mut run: impl FnMut(&str) -> Value) -> String {
 }
 
 fn diff(cluster: &Cluster, node: usize, options: &str) -> String {
-    let reply = cluster.connect(node).run(&format!("RAFT DIFF {options}"));
+    let reply = cluster
+        .connect(node)
+        .run(format!("RAFT DIFF {options}").trim_end());
     format_reply(&reply)
 }
 
@@ -70,7 +74,9 @@ fn a_diverged_leader_steps_down_and_serves_the_data_of_the_majority() {
         );
     }
     assert_eq!(client.run("APPEND a !"), integer(6));
-    let refusal = cluster.connect(odd).run("SYNC");
+    let mut replica = cluster.connect(odd);
+    assert_eq!(replica.run("REPLCONF capa eof"), ok());
+    let refusal = replica.run("SYNC");
     assert!(
         format_reply(&refusal).contains("differs from the majority"),
         "{refusal:?}"
@@ -134,8 +140,53 @@ fn without_a_majority_the_alarm_rises_and_every_node_serves() {
 }
 
 #[test]
+fn a_quarantine_ends_blocked_reads_and_a_forced_recovery_ends_the_quarantine() {
+    let mut cluster = start_cluster();
+    let odd = cluster.follower();
+    let (mut client, mut blocked) = (cluster.connect(odd), cluster.connect(odd));
+    assert_eq!(client.run("SET a right"), ok());
+    blocked
+        .send(&command(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]))
+        .unwrap();
+    assert_eq!(client.run("DEBUG SPOIL a"), ok());
+    await_field(&cluster, "raft_quarantined", only(odd));
+    assert!(
+        blocked
+            .reply()
+            .unwrap()
+            .is_error("CLUSTERDOWN this node's data differs")
+    );
+
+    assert_eq!(client.run("SAVE"), ok());
+    let others = [(odd + 1) % 3, (odd + 2) % 3];
+    for node in [odd, others[0], others[1]] {
+        cluster.kill(node);
+    }
+    let exit = cluster.run_to_exit(odd, &["--cluster-recover", "--yes"]);
+    assert!(exit.status.success(), "{}", exit.output);
+    cluster.start(odd, &[]);
+    let kept = cluster.connect(odd).run("GET a");
+    assert_ne!(kept, bulk("right"));
+    for node in others {
+        cluster.wipe(node);
+        cluster.start(node, &["--join", &cluster.address(odd)]);
+    }
+    cluster.await_writable_voters(3);
+    let index = cluster.raft_number(odd, "raft_applied_index");
+    eventually("equal digests after the recovery", || {
+        cluster.try_run(odd, "INCR writes");
+        cluster.raft_number(odd, "raft_digest_agreed_index") > index
+    });
+    cluster.expect_equal_digests();
+    for node in 0..3 {
+        assert_eq!(cluster.raft_field(node, "raft_digest_alarm"), "0");
+        assert_eq!(cluster.connect(node).run("GET a"), kept);
+    }
+}
+
+#[test]
 fn a_single_node_whose_replay_differs_serves_with_an_alarm_until_that_is_cleared() {
-    let mut server = Server::start(4, &[]);
+    let mut server = Server::with_cores(4, &[]);
     let mut client = server.client();
     let index = run_script(|line| client.run(line));
     await_logged_sweep(|line| client.run(line));

@@ -6,7 +6,7 @@ const PLAINTEXT_MARKER: &str = "nobody-else-is-to-read-this";
 
 /// Starts a cluster of three nodes in separate network namespaces.
 fn start_cluster(args: &[&str]) -> Option<Cluster> {
-    let mut cluster = Cluster::with_network(3, 1, args)?;
+    let mut cluster = Cluster::with_network(3, args)?;
     cluster.bootstrap(3);
     Some(cluster)
 }
@@ -58,7 +58,7 @@ fn set_secrets(cluster: &Cluster, node: usize, secret: &str, old: &str) {
 
 #[test]
 fn the_cluster_secret_can_be_rotated_node_by_node() {
-    let Some(mut cluster) = Cluster::with_network(4, 1, &[]) else {
+    let Some(mut cluster) = Cluster::with_network(4, &[]) else {
         return;
     };
     cluster.bootstrap(3);

@@ -250,7 +250,7 @@ fn histories_are_valid_under_one_chosen_fault() {
     let mut all = [&PROCESS_FAULTS[..], &NETWORK_FAULTS].concat().into_iter();
     let fault = all.find(|fault| format!("{fault:?}") == wanted);
     let fault = fault.expect("QUORATE_FAULT names a fault");
-    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG_ARGS) else {
+    let Some(cluster) = Cluster::with_network(3, &SMALL_LOG_ARGS) else {
         return;
     };
     let hold_ms = std::env::var("QUORATE_FAULT_MS").ok();
@@ -266,7 +266,7 @@ fn histories_are_valid_under_one_chosen_fault() {
 fn histories_are_valid_under_process_kills_and_pauses() {
     run_with_faults(
         "process faults",
-        Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS),
+        Cluster::on_loopback(3, &SMALL_LOG_ARGS),
         None,
         |nemesis| {
             for fault in PROCESS_FAULTS {
@@ -280,7 +280,7 @@ fn histories_are_valid_under_process_kills_and_pauses() {
 
 #[test]
 fn histories_are_valid_under_network_faults() {
-    let Some(cluster) = Cluster::with_network(3, 1, &SMALL_LOG_ARGS) else {
+    let Some(cluster) = Cluster::with_network(3, &SMALL_LOG_ARGS) else {
         return;
     };
     run_with_faults("network faults", cluster, None, |nemesis| {
@@ -295,7 +295,7 @@ fn histories_are_valid_under_network_faults() {
 fn histories_are_valid_with_eight_shards() {
     run_with_faults(
         "nine cores",
-        Cluster::on_loopback(3, 9, &SMALL_LOG_ARGS),
+        Cluster::on_loopback(3, &SMALL_LOG_ARGS).with_cores(&[9]),
         None,
         |nemesis| {
             for node in 0..3 {
@@ -323,7 +323,7 @@ fn histories_are_valid_when_a_disk_fills() {
     };
     run_with_faults(
         "a full disk",
-        Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS),
+        Cluster::on_loopback(3, &SMALL_LOG_ARGS),
         Some(&disk),
         |nemesis| {
             nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
@@ -346,8 +346,9 @@ fn histories_are_valid_under_random_faults() {
     let length = Duration::from_secs(150);
     for (has_network, cores) in [(true, 1), (false, 1), (true, 9), (false, 9)] {
         let cluster = match has_network {
-            true => Cluster::with_network(3, cores, &SMALL_LOG_ARGS),
-            false => Some(Cluster::on_loopback(3, cores, &SMALL_LOG_ARGS)),
+            true => Cluster::with_network(3, &SMALL_LOG_ARGS)
+                .map(|cluster| cluster.with_cores(&[cores])),
+            false => Some(Cluster::on_loopback(3, &SMALL_LOG_ARGS).with_cores(&[cores])),
         };
         let Some(cluster) = cluster else { continue };
         let disk = MountedFs::tmpfs(4 * DISK_KIB);

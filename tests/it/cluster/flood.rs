@@ -40,7 +40,7 @@ fn flood(port: &NodeEndpoint, attempts: &AtomicU64, stopping: &AtomicBool) {
 /// During the flood, a killed leader is replaced as quickly as usual, and rejoins after its restart.
 #[test]
 fn a_connection_flood_does_not_delay_failover() {
-    let Some(mut cluster) = Cluster::with_network(4, 1, &[]) else {
+    let Some(mut cluster) = Cluster::with_network(4, &[]) else {
         return;
     };
     cluster.bootstrap(3);

@@ -11,7 +11,7 @@ const REPLY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Starts three nodes: one with one shard, one with two shards, and one with three shards plus a dedicated Raft core.
 fn start_cluster() -> Cluster {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 2, 4]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 2, 4]);
     cluster.bootstrap(3);
     cluster
 }

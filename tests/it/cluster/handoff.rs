@@ -170,7 +170,7 @@ fn cluster_clients_of_a_redirecting_node_are_not_moved() {
 
 #[test]
 fn a_standalone_node_accepts_the_command_and_stops_without_a_handoff() {
-    let mut server = Server::start(2, &LONGEST_HANDOFF);
+    let mut server = Server::with_cores(2, &LONGEST_HANDOFF);
     let mut client = server.client();
     assert!(
         client
@@ -204,7 +204,7 @@ fn a_tls_client_is_sent_to_the_tls_port_of_a_host_that_the_certificate_names() {
         let tls_port = free_port();
         let args = certificates.server_args(tls_port);
         let args = args.iter().map(String::as_str).chain(LONGEST_HANDOFF);
-        let mut server = Server::start(1, &Vec::from_iter(args));
+        let mut server = Server::start(&Vec::from_iter(args));
         let (mut plain, address) = (server.client(), format!("{host}:{}", server.port()));
         assert_eq!(
             plain.run(&format!("CONFIG SET handoff-address {address}")),

@@ -126,7 +126,7 @@ fn expect_stable_term(duration: Duration) {
 
 #[test]
 fn full_load_causes_no_election() {
-    expect_stable_term(Duration::from_secs(15));
+    expect_stable_term(Duration::from_secs(30));
 }
 
 #[test]

@@ -43,7 +43,6 @@ fn write_backlog(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn a_lagging_node_reports_loading_until_it_is_ready() {
     let mut cluster = Cluster::start_three_nodes(&[]);
     let lagging = cluster.follower();

@@ -30,7 +30,7 @@ fn expect_voters(cluster: &Cluster, nodes: &[usize]) {
 #[test]
 fn three_nodes_bootstrap_with_cluster_peers() {
     for cores in [1, 5] {
-        let mut cluster = Cluster::on_loopback(3, cores, &[]);
+        let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[cores]);
         cluster.bootstrap(3);
         expect_voters(&cluster, &[0, 1, 2]);
         let leader = cluster.leader();
@@ -51,7 +51,7 @@ fn three_nodes_bootstrap_with_cluster_peers() {
 
 #[test]
 fn bootstrap_waits_for_all_expected_nodes() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--expect", "3"];
     // Node 0, which would bootstrap the cluster, starts last. No cluster may form before that.
@@ -72,7 +72,7 @@ fn bootstrap_waits_for_all_expected_nodes() {
 
 #[test]
 fn two_of_three_nodes_bootstrap_and_the_third_joins_later() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
@@ -87,7 +87,7 @@ fn two_of_three_nodes_bootstrap_and_the_third_joins_later() {
 
 #[test]
 fn a_node_joins_and_becomes_a_voter() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     // A node started without cluster flags is a cluster of one, which other nodes can join.
     cluster.start(0, &[]);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
@@ -203,7 +203,7 @@ fn checkpoint_send_rate_limits_the_transfer() {
     let rate = ["--checkpoint-send-rate", "64kb"];
     // Large values on a busy disk must not cause an election: another leader would still have the whole log.
     let slow_election = ["--cluster-election-ms", "2000"];
-    let mut cluster = Cluster::on_loopback(3, 1, &[rate, slow_election].concat());
+    let mut cluster = Cluster::on_loopback(3, &[rate, slow_election].concat());
     cluster.bootstrap(3);
     let (leader, node) = (cluster.leader(), cluster.follower());
     cluster.kill(node);
@@ -269,7 +269,7 @@ fn a_membership_change_waits_for_a_leader() {
 
 #[test]
 fn membership_commands_work_through_any_node() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.bootstrap(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     cluster.start(3, &["--join", &cluster.address(leader)]);
@@ -317,7 +317,7 @@ fn membership_commands_work_through_any_node() {
 
 #[test]
 fn the_leader_can_be_removed() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.bootstrap(4);
     let leader = cluster.leader();
     let id = node_id(&cluster, leader);
@@ -340,7 +340,7 @@ fn the_leader_can_be_removed() {
 
 #[test]
 fn raft_addpeer_adds_nodes_that_are_waiting_to_join() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     cluster.start(0, &[]);
     cluster.connect(0);
     // Nothing listens at this address, so the nodes keep waiting to join.

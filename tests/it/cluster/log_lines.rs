@@ -180,7 +180,7 @@ fn a_full_disk_is_logged_once() {
     let Some(disk) = MountedFs::tmpfs(12 * 1024) else {
         return;
     };
-    let mut cluster = Cluster::on_loopback(3, 1, &["--log-segment-size", "1mb"]);
+    let mut cluster = Cluster::on_loopback(3, &["--log-segment-size", "1mb"]);
     let full = 2;
     cluster.set_directory(full, &disk.data_dir());
     cluster.bootstrap(3);

@@ -95,7 +95,7 @@ fn expect_rejections(cluster: &Cluster, node: usize, name: &str) {
 
 #[test]
 fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
-    let Some(mut cluster) = Cluster::with_network(3, 1, &[]) else {
+    let Some(mut cluster) = Cluster::with_network(3, &[]) else {
         return;
     };
     cluster.bootstrap(3);
@@ -150,7 +150,7 @@ fn the_last_surviving_node_rejects_requests() {
 
 #[test]
 fn a_node_with_the_wrong_secret_cannot_join() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     let peers = cluster.peers(3);
     for node in 0..3 {
         let args = [

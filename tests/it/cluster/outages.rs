@@ -17,7 +17,7 @@ pub fn send(cluster: &Cluster, node: usize, lines: &[&str]) -> Connection {
 
 /// Starts five nodes. Returns them with the leader, a follower, and the other three.
 fn start_five_nodes(args: &[&str]) -> (Cluster, [usize; 2], [usize; 3]) {
-    let mut cluster = Cluster::on_loopback(5, 1, args);
+    let mut cluster = Cluster::on_loopback(5, args);
     cluster.bootstrap(5);
     let leader = cluster.leader();
     let [follower, others @ ..] = [1, 2, 3, 4].map(|step| (leader + step) % 5);
@@ -56,7 +56,7 @@ fn commands_wait_through_an_outage_that_is_shorter_than_no_quorum_timeout() {
 
 #[test]
 fn a_node_that_starts_during_an_outage_holds_its_clients_but_serves_the_operator_and_stops() {
-    let mut cluster = Cluster::on_loopback(3, 1, &["--no-quorum-timeout", "60000"]);
+    let mut cluster = Cluster::on_loopback(3, &["--no-quorum-timeout", "60000"]);
     cluster.bootstrap(3);
     (0..3).for_each(|node| cluster.kill(node));
     cluster.start(0, &[]);
@@ -107,7 +107,7 @@ pub fn repeat(lines: &[&str], count: usize) -> Vec<String> {
 
 /// Starts three nodes, and kills all but node 0, which has two cores.
 fn start_without_quorum() -> Cluster {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[2]);
     cluster.bootstrap(3);
     (1..3).for_each(|node| cluster.kill(node));
     cluster.poll_until_some("the quorum to be missed", |cluster| {

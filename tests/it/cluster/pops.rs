@@ -90,7 +90,7 @@ fn log_without_quorum(cluster: &mut Cluster, lines: &[&str]) -> (Connection, usi
 }
 
 fn start_cluster(cores: usize, args: &[&str]) -> Cluster {
-    let mut cluster = Cluster::on_loopback(3, cores, args);
+    let mut cluster = Cluster::on_loopback(3, args).with_cores(&[cores]);
     cluster.bootstrap(3);
     cluster
 }
@@ -157,7 +157,9 @@ fn pops_that_commit_after_an_outage_are_undone_and_blocked_clients_keep_waiting(
 
 #[test]
 fn pops_that_their_node_skips_by_installing_a_checkpoint_are_undone() {
-    let Some(mut cluster) = Cluster::with_network(3, 3, &SMALL_LOG_ARGS) else {
+    let Some(mut cluster) =
+        Cluster::with_network(3, &SMALL_LOG_ARGS).map(|cluster| cluster.with_cores(&[3]))
+    else {
         return;
     };
     cluster.bootstrap(3);
@@ -316,7 +318,7 @@ fn pops_of_a_client_that_has_disconnected_are_undone() {
 
 #[test]
 fn unconfirmed_pops_are_redelivered_after_a_crash_a_checkpoint_and_a_restart() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 4]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 4]);
     cluster.bootstrap(3);
     fill(&cluster, 0);
     for node in 0..3 {

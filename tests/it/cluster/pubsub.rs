@@ -21,7 +21,7 @@ fn message_payload(message: &Value) -> String {
 #[test]
 fn every_node_delivers_each_publishers_messages_in_order() {
     const MESSAGES: usize = 500;
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut subscribers: Vec<_> = (0..6)
         .map(|index| subscribe(&cluster, index % 3, "news"))

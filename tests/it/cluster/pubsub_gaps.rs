@@ -62,7 +62,7 @@ fn stats_counter(cluster: &Cluster, node: usize, name: &str) -> u64 {
 #[test]
 fn subscribers_on_other_nodes_receive_every_message_of_a_burst() {
     const COUNT: usize = 2500;
-    let mut cluster = Cluster::on_loopback(3, 1, &UNLIMITED_OUTPUT_BUFFER).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, &UNLIMITED_OUTPUT_BUFFER).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     std::thread::scope(|scope| {
         for node in [1, 2] {
@@ -77,7 +77,7 @@ fn subscribers_on_other_nodes_receive_every_message_of_a_burst() {
 #[test]
 fn messages_dropped_for_a_stalled_node_disconnect_its_subscribers() {
     const COUNT: usize = 1500;
-    let mut cluster = Cluster::on_loopback(3, 3, &UNLIMITED_OUTPUT_BUFFER);
+    let mut cluster = Cluster::on_loopback(3, &UNLIMITED_OUTPUT_BUFFER).with_cores(&[3]);
     cluster.bootstrap(3);
     let (origin, stalled) = (cluster.leader(), cluster.follower());
     let mut affected =
@@ -99,7 +99,7 @@ fn messages_dropped_for_a_stalled_node_disconnect_its_subscribers() {
 
 #[test]
 fn messages_lost_in_a_partition_disconnect_their_subscribers() {
-    let Some(mut cluster) = Cluster::with_network(3, 1, &[]) else {
+    let Some(mut cluster) = Cluster::with_network(3, &[]) else {
         return;
     };
     cluster.bootstrap(3);
@@ -127,7 +127,7 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
 /// in those entries published.
 #[test]
 fn installing_a_snapshot_disconnects_the_nodes_subscribers() {
-    let Some(mut cluster) = Cluster::with_network(3, 1, &SMALL_LOG_ARGS) else {
+    let Some(mut cluster) = Cluster::with_network(3, &SMALL_LOG_ARGS) else {
         return;
     };
     cluster.bootstrap(3);
@@ -164,7 +164,7 @@ fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
             &["--notify-keyspace-events", "Eg"],
         ]
         .concat();
-        let server = Server::start(cores, &settings);
+        let server = Server::with_cores(cores, &settings);
         let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         let mut unaffected = subscribe(connect(), "SUBSCRIBE other");
         for (channel, calls) in [

@@ -23,7 +23,7 @@ fn await_test_key_readable(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_majority_serves_after_a_power_loss_at_high_durability() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut follower = cluster.connect(cluster.follower());
     // Cover every kind of log entry that the server creates itself: key expiry, script caching, and a digest check (a

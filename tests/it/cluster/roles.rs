@@ -19,7 +19,7 @@ fn expect_learner(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_learner_stays_a_learner_across_restarts() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     cluster.bootstrap(1);
     let first = cluster.address(0);
     let join = ["--join", &first];
@@ -53,7 +53,7 @@ fn a_learner_stays_a_learner_across_restarts() {
 
 #[test]
 fn an_interrupted_join_is_completed_after_a_restart() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.bootstrap(1);
     let first = cluster.address(0);
     let witness = ["--join", &first, "--witness", "yes"];
@@ -80,7 +80,7 @@ fn an_interrupted_join_is_completed_after_a_restart() {
 /// Returns a stopped cluster in which only the leader and node 3 have the log entry that adds node 3. Also returns the
 /// two followers, which lack that entry.
 fn cluster_with_uncommitted_join(has_checkpoint: bool) -> (Cluster, [usize; 2]) {
-    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    let mut cluster = Cluster::on_loopback(5, &[]);
     // After losing its quorum, the leader still accepts a membership change for one election timeout, so use a long
     // election timeout.
     let peers = cluster.peers(3);

@@ -110,7 +110,7 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
 #[test]
 fn a_script_counts_the_subscribers_on_a_single_node() {
     for cores in [1, 5] {
-        let server = Server::start(cores, &[]);
+        let server = Server::with_cores(cores, &[]);
         let connect = |_| Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
         check_subscriber_counts(connect);
     }
@@ -118,7 +118,7 @@ fn a_script_counts_the_subscribers_on_a_single_node() {
 
 #[test]
 fn a_script_counts_the_subscribers_of_all_nodes() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 4, 2]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 4, 2]);
     cluster.bootstrap(3);
     let follower = cluster.follower();
     check_subscriber_counts(|index| cluster.connect((follower + index) % 3));
@@ -128,7 +128,7 @@ fn a_script_counts_the_subscribers_of_all_nodes() {
 #[test]
 fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
     const ROUNDS: i64 = 100;
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 4, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 4, 1]);
     cluster.bootstrap(3);
     std::thread::scope(|scope| {
         for node in 0..3 {
@@ -211,7 +211,7 @@ fn each_committed_script_message_arrives_once_and_log_replay_publishes_none() {
 /// Raft log. So in both cases, the subscriber's node does not get the script from the log.
 #[test]
 fn script_messages_reach_a_witness_and_work_in_an_eventually_consistent_database() {
-    let mut cluster = Cluster::on_loopback(3, 1, &["--eventual-databases", "15"]);
+    let mut cluster = Cluster::on_loopback(3, &["--eventual-databases", "15"]);
     let peers = cluster.peers(3);
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);

@@ -250,7 +250,7 @@ fn invalid_membership_changes_are_rejected() {
 
 #[test]
 fn the_first_request_to_a_new_cluster_of_one_finds_the_newest_cluster_version() {
-    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]);
     cluster.start(0, &["--cluster-peers", &cluster.peers(1), "--expect", "1"]);
     let mut connection = cluster.connect(0);
     let replies = connection

@@ -153,7 +153,7 @@ fn run_soak_from_release(release: &str) {
         "--durability",
         "high",
     ];
-    let Some(cluster) = Cluster::with_network(3, 1, &args) else {
+    let Some(cluster) = Cluster::with_network(3, &args) else {
         return;
     };
     let mut cluster = cluster.with_cores(&[1, 2, 4]);

@@ -19,7 +19,7 @@ fn restart_with_setting(cluster: &mut Cluster, node: usize, args: &[&str]) {
 /// Two nodes without a cluster secret, in separate network namespaces.
 fn cluster_without_secret() -> Option<Cluster> {
     let open = ["--cluster-secret", "", "--protected-mode", "no"];
-    Cluster::with_network(2, 1, &open)
+    Cluster::with_network(2, &open)
 }
 
 fn expect_logged(cluster: &Cluster, node: usize, texts: &[&str]) {

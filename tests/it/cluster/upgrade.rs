@@ -105,7 +105,7 @@ fn run_rolling_upgrade(cluster: &mut Cluster) {
 /// A joining node receives the cluster-wide settings in the leader's checkpoint, and they override its own settings.
 #[test]
 fn a_joining_node_adopts_cluster_wide_settings() {
-    let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG_ARGS);
+    let mut cluster = Cluster::on_loopback(2, &SMALL_LOG_ARGS);
     cluster.bootstrap(1);
     let mut client = cluster.connect(0);
     assert_eq!(client.run("CONFIG SET hash-max-listpack-entries 3"), ok());
@@ -181,7 +181,7 @@ fn a_cluster_is_upgraded_node_by_node() {
 
 #[test]
 fn a_single_node_with_cluster_version_max_can_be_rolled_back() {
-    let mut cluster = Cluster::on_loopback(1, 2, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]).with_cores(&[2]);
     let (old, held) = (
         Some(("QUORATE_SPEAKS", "2")),
         &["--cluster-version-max", "2"][..],

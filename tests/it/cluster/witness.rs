@@ -24,7 +24,7 @@ const LONG_ELECTION_TIMEOUT_ARGS: [&str; 4] = [
 const MARKER_VALUE: &str = "known-to-those-with-data";
 
 fn start_two_nodes_and_a_witness(args: &[&str]) -> Cluster {
-    let mut cluster = Cluster::on_loopback(3, 1, &[&LONG_ELECTION_TIMEOUT_ARGS, args].concat());
+    let mut cluster = Cluster::on_loopback(3, &[&LONG_ELECTION_TIMEOUT_ARGS, args].concat());
     let peers = cluster.peers(3);
     for node in 0..3 {
         cluster.start(
@@ -248,7 +248,7 @@ fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
 
 #[test]
 fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
-    let mut cluster = Cluster::on_loopback(3, 1, &LONG_ELECTION_TIMEOUT_ARGS);
+    let mut cluster = Cluster::on_loopback(3, &LONG_ELECTION_TIMEOUT_ARGS);
     let peers = cluster.peers(3);
     for (node, zone) in ["large", "large", "small"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--zone", zone]);

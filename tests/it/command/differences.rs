@@ -6,14 +6,14 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use crate::kit::{
-    Certificates, Cluster, Redis, Server, TEST_TIMEOUT, TestClient, Value, bulk, eventually,
-    format_reply, free_port, integer, ok,
+    Certificates, Cluster, Redis, SERVER_CORES, Server, TEST_TIMEOUT, TestClient, Value, bulk,
+    eventually, format_reply, free_port, integer, ok,
 };
 
 /// Runs requests on quorate and on Redis. Each tuple has a request, a prefix of quorate's expected reply, and a prefix
 /// of Redis' expected reply.
 fn expect_quorate_and_redis_replies(exchanges: &[(&str, &str, &str)]) {
-    let (server, redis) = (Server::start(2, &[]), Redis::start());
+    let (server, redis) = (Server::with_cores(2, &[]), Redis::start());
     let (mut quorate_client, mut redis_client) =
         (server.client(), TestClient::connect(redis.port()));
     for (request, our_reply, their_reply) in exchanges {
@@ -29,7 +29,7 @@ fn expect_quorate_and_redis_replies(exchanges: &[(&str, &str, &str)]) {
 
 #[test]
 fn hello_and_info_report_redis_7_4_and_the_server_name() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     assert!(format_reply(&client.run("HELLO")).starts_with("[server redis version 7.4.0 "));
     assert_eq!(client.info_field("redis_version"), "7.4.0");
@@ -47,7 +47,7 @@ fn hello_and_info_report_redis_7_4_and_the_server_name() {
 
 #[test]
 fn unsupported_commands_reply_not_supported() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     for request in [
         "MODULE LOAD x",
@@ -73,7 +73,7 @@ fn writes_wait_for_fsync_by_default() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("empty.conf");
     std::fs::write(&file, "").unwrap();
-    let server = Server::start_with_config(&file, 1);
+    let server = Server::start_with_config(&file, SERVER_CORES);
     server.client().expect(&[
         ("CLIENT DURABILITY", "high"),
         ("CONFIG GET appendfsync", "[appendfsync always]"),
@@ -109,7 +109,7 @@ fn setting_defaults_and_mutability_differ_from_redis() {
 
 #[test]
 fn there_are_always_16_databases() {
-    let server = Server::start(1, &["--databases", "4"]);
+    let server = Server::start(&["--databases", "4"]);
     let mut client = server.client();
     client.expect(&[
         ("SELECT 15", "OK"),
@@ -151,7 +151,7 @@ fn object_idletime_and_freq_need_a_matching_eviction_policy() {
 
 #[test]
 fn object_version_changes_on_a_write_but_not_on_a_read() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let [first, read, written] = ["SET k a", "GET k", "APPEND k b"].map(|request| {
         client.run(request);
@@ -166,7 +166,7 @@ fn hlen_leaves_out_expired_fields_before_they_are_removed() {
     let Some(redis) = Redis::start_pinned("redis-8", directory.path(), &[]) else {
         return;
     };
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     for (mut client, length) in [
         (server.client(), ":0"),
         (TestClient::connect(redis.port()), ":1"),
@@ -190,17 +190,18 @@ fn hlen_leaves_out_expired_fields_before_they_are_removed() {
 }
 
 #[test]
-fn scan_restarts_from_the_beginning_when_the_number_of_cores_changes() {
-    let mut server = Server::start(2, &[]);
+fn scan_continues_when_the_number_of_cores_changes() {
+    let mut server = Server::with_cores(2, &[]);
     let mut client = server.client();
     for key in 0..200 {
         client.run(&format!("SET {key} v"));
     }
-    let mut cursor = client.run("SCAN 0 COUNT 50").elements()[0].text();
+    let first = client.run("SCAN 0 COUNT 50");
+    let mut cursor = first.elements()[0].text();
     assert_ne!(cursor, "0");
     server.stop(libc::SIGTERM);
     server.launch_with_cores(5);
-    let (mut client, mut found) = (server.client(), 0);
+    let (mut client, mut found) = (server.client(), first.elements()[1].elements().len());
     while cursor != "0" {
         let reply = client.run(&format!("SCAN {cursor}"));
         cursor = reply.elements()[0].text();
@@ -211,7 +212,7 @@ fn scan_restarts_from_the_beginning_when_the_number_of_cores_changes() {
 
 #[test]
 fn random_member_commands_reject_counts_above_4194304() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     for request in ["SADD s a", "HSET h f v", "ZADD z 1 a"] {
         client.run(request);
@@ -240,7 +241,7 @@ fn a_transaction_rejects_commands_that_change_connection_state() {
 
 #[test]
 fn a_transaction_runs_server_commands_after_key_commands() {
-    let (server, redis) = (Server::start(2, &[]), Redis::start());
+    let (server, redis) = (Server::with_cores(2, &[]), Redis::start());
     for (mut client, sees_key) in [
         (server.client(), true),
         (TestClient::connect(redis.port()), false),
@@ -271,7 +272,7 @@ fn watch_on_an_absent_key_is_aborted_by_a_deletion_in_its_slot() {
 
 #[test]
 fn one_watch_accepts_at_most_65536_keys() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let watch = |count: usize| {
         server
             .client()
@@ -294,7 +295,7 @@ fn list_file_paths(directory: &Path) -> Vec<String> {
 
 #[test]
 fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
-    let mut server = Server::start(1, &[]);
+    let mut server = Server::start(&[]);
     let mut client = server.client();
     for command in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
         let before = client.info_field("rdb_saves");
@@ -322,7 +323,7 @@ fn saving_writes_checkpoints_and_neither_rdb_nor_aof_files() {
 
 #[test]
 fn debug_digest_differs_from_redis() {
-    let (server, redis) = (Server::start(1, &[]), Redis::start());
+    let (server, redis) = (Server::start(&[]), Redis::start());
     let [quorate_client, redis_client] =
         [server.client(), TestClient::connect(redis.port())].map(|mut client| {
             client.run("SET k v");
@@ -340,7 +341,7 @@ fn restore_refuses_types_that_are_not_supported() {
     let Some(redis) = Redis::start_pinned("redis-8", directory.path(), &[]) else {
         return;
     };
-    let (server, mut redis_client) = (Server::start(1, &[]), TestClient::connect(redis.port()));
+    let (server, mut redis_client) = (Server::start(&[]), TestClient::connect(redis.port()));
     for (key, request) in [
         ("vectors", "VADD vectors VALUES 2 1 0 a"),
         ("array", "ARSET array 0 v"),
@@ -356,7 +357,7 @@ fn restore_refuses_types_that_are_not_supported() {
 
 #[test]
 fn a_redis_replica_is_not_sent_published_messages() {
-    let (server, redis) = (Server::start(2, &[]), Redis::start());
+    let (server, redis) = (Server::with_cores(2, &[]), Redis::start());
     let [mut redis_client, mut subscriber] = [(); 2].map(|()| TestClient::connect(redis.port()));
     assert_eq!(
         redis_client.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
@@ -405,7 +406,7 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
 
 #[test]
 fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consistent_databases() {
-    let mut server = Server::start(2, &["--eventual-databases", "14"]);
+    let mut server = Server::with_cores(2, &["--eventual-databases", "14"]);
     let (mut logged, mut eventual) = (server.client(), server.client());
     eventual.run("SELECT 14");
     eventually(
@@ -470,7 +471,7 @@ fn tls_1_1_is_refused_and_sentinel_advertises_the_plaintext_port() {
     const TLS_ALERT_RECORD_TYPE: u8 = 21;
     let (certificates, tls_port) = (Certificates::new(), free_port());
     let args = certificates.server_args(tls_port);
-    let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
+    let server = Server::start(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let address = server
         .client()
         .run("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");

@@ -149,7 +149,7 @@ fn golden_requests() -> Vec<String> {
 
 #[test]
 fn every_command_is_called_by_a_test() {
-    let server = crate::kit::Server::start(1, &[]);
+    let server = crate::kit::Server::start(&[]);
     let mut client = server.client();
     let mut called = golden_requests();
     called.extend(REQUESTS.iter().map(|(request, _)| request.to_lowercase()));

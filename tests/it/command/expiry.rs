@@ -75,7 +75,7 @@ fn active_expiry_removes_unread_keys() {
 #[test]
 fn a_ttl_survives_a_restart() {
     for cores in crate::kit::CORE_COUNTS {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         let mut client = server.client();
         client.run("SET long x EX 1000");
         client.run("SET brief x PX 300");
@@ -120,7 +120,7 @@ fn hash_fields_expire_individually() {
 /// Fields that expire at the same time are removed in batches.
 #[test]
 fn a_large_hash_is_deleted_when_all_fields_expire() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let at_ms = client.run("TIME").elements()[0].text() + "900";
     for start in (0..30_000).step_by(1000) {
@@ -141,7 +141,7 @@ fn a_large_hash_is_deleted_when_all_fields_expire() {
 
 #[test]
 fn expired_keys_remain_while_active_expiry_is_off() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), ok());
     client.run("SET brief x PX 1");

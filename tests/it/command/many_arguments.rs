@@ -14,7 +14,7 @@ fn huge_request<'w>(prefix: &[&'w str], repeated: &'w str) -> Vec<&'w str> {
 
 #[test]
 fn huge_requests_are_bounded_by_the_query_buffer() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let (mut client, exists) = (server.client(), huge_request(&["EXISTS"], "k"));
     assert_eq!(client.run("SET k v"), ok());
     assert_eq!(client.call(&exists), integer(ARG_COUNT as i64));
@@ -32,7 +32,7 @@ fn huge_requests_are_bounded_by_the_query_buffer() {
 #[ignore = "takes a minute"]
 fn huge_requests_work_across_shards_in_multi_over_http_and_after_a_restart() {
     let port = crate::kit::free_port();
-    let mut server = Server::start(5, &["--http-port", &port.to_string()]);
+    let mut server = Server::with_cores(5, &["--http-port", &port.to_string()]);
     let mut client = server.client();
     let keys: Vec<String> = (0..ARG_COUNT).map(|number| number.to_string()).collect();
     let pairs = keys[..ARG_COUNT / 2 + 1].iter().flat_map(|key| [key, "v"]);
@@ -73,7 +73,7 @@ fn an_embedded_node_accepts_huge_requests() {
 
 #[test]
 fn a_follower_accepts_huge_requests_once_the_cluster_version_is_2() {
-    let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "2000"]);
+    let mut cluster = Cluster::on_loopback(2, &["--cluster-election-ms", "2000"]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--expect", "2"];
     cluster.start(0, &args);
@@ -102,7 +102,7 @@ fn a_follower_accepts_huge_requests_once_the_cluster_version_is_2() {
 #[test]
 #[ignore = "takes a minute"]
 fn huge_requests_replicated_from_a_redis_primary_need_cluster_version_2() {
-    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
     cluster.start_with_env_var(0, &args, Some(("QUORATE_SPEAKS", "1")));

@@ -49,7 +49,7 @@ fn info_has_the_fields_of_redis_7_4() {
 
 #[test]
 fn client_kill_maxage_closes_older_connections() {
-    let server = Server::start(2, &[]);
+    let server = Server::with_cores(2, &[]);
     let (mut old, mut client) = (server.client(), server.client());
     old.run("PING");
     client.expect(&[
@@ -73,7 +73,7 @@ fn client_kill_maxage_closes_older_connections() {
 /// keys.
 #[test]
 fn multi_shard_msetex_is_atomic() {
-    let server = Server::start(5, &[]);
+    let server = Server::with_cores(5, &[]);
     let keys = |round: usize| (0..8).map(move |key| format!("{round}:{key}"));
     let wins: i64 = std::thread::scope(|scope| {
         let writers = ["one", "two"].map(|value| {
@@ -113,7 +113,7 @@ fn multi_shard_msetex_is_atomic() {
 
 #[test]
 fn acl_key_permissions_apply_to_redis_8_string_commands() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     assert_eq!(
         client.run("ACL SETUSER u on nopass +@string %R~r* %W~w* ~all*"),

@@ -15,7 +15,7 @@ fn next_monitor_line(monitor: &mut TestClient) -> String {
 fn monitor_shows_a_script_and_then_its_calls() {
     const SCRIPT_BODY: &str = "redis.call('Get',KEYS[1]) redis.call('select',3) redis.call('ping')";
     for cores in [1, 5] {
-        let server = Server::start(cores, &["--eventual-databases", "15"]);
+        let server = Server::with_cores(cores, &["--eventual-databases", "15"]);
         let (mut client, mut monitor) = (server.client(), server.client());
         let sha = client.call(&["SCRIPT", "LOAD", SCRIPT_BODY]).text();
         let library = format!(
@@ -87,7 +87,7 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
             "--slowlog-log-slower-than",
             "0",
         ];
-        let server = Server::start(cores, &settings);
+        let server = Server::with_cores(cores, &settings);
         let mut client = server.client();
         assert_eq!(client.run("CLIENT SETNAME me"), ok());
         assert_eq!(client.run("SLOWLOG RESET"), ok());

@@ -63,7 +63,7 @@ fn expect_killed(connection: &mut Connection) {
 #[test]
 fn a_script_that_has_not_written_is_killed_and_does_not_run_again_at_a_restart() {
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &ARGS);
+        let mut server = Server::with_cores(cores, &ARGS);
         let (mut runner, mut other) = (connect(&server), connect(&server));
         let library =
             format!("#!lua name=l\nredis.register_function('f', function(KEYS) {ENDLESS} end)");
@@ -138,7 +138,7 @@ fn a_script_is_killed_from_any_member_and_the_replicas_agree() {
 #[test]
 fn a_script_that_writes_late_writes_once_and_before_the_rest_of_its_pipeline() {
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         let mut client = connect(&server);
         let late = format!("{LONG_LOOP} return redis.call('rpush', KEYS[1], 'script')");
         let requests = [
@@ -160,7 +160,7 @@ fn a_script_that_writes_late_writes_once_and_before_the_rest_of_its_pipeline() {
 
 #[test]
 fn a_script_that_has_written_ends_only_at_the_work_limit_and_is_then_refused() {
-    let server = Server::start(1, &["--busy-reply-threshold", "20"]);
+    let server = Server::start(&["--busy-reply-threshold", "20"]);
     let (mut runner, mut other) = (connect(&server), connect(&server));
     let script = "redis.call('incr', KEYS[1]) while true do end";
     let (mut work, mut runs, mut was_unkillable) = (1_000_000_000_u64, 0, false);

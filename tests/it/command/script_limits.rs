@@ -26,7 +26,7 @@ fn expect_stopped_by_limit(reply: &Value, setting: &str) {
 
 #[test]
 fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_point() {
-    let mut server = Server::start(4, &["--script-max-work", "30000000"]);
+    let mut server = Server::with_cores(4, &["--script-max-work", "30000000"]);
     let mut client = connect(&server);
     let count = "while true do redis.call('incr', 'count') end";
     expect_stopped_by_limit(&eval(&mut client, count), "script-max-work (30000000)");
@@ -71,7 +71,7 @@ fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_poin
 /// `jobs` jobs, and decode `json_bytes` of JSON. There are three alternative scripts that delete the jobs; the first
 /// `variants` of them are run.
 fn expect_large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
-    let server = Server::start(4, &[&["--durability", "low"], args].concat());
+    let server = Server::with_cores(4, &[&["--durability", "low"], args].concat());
     let mut client = connect(&server);
     let prefix = "bull:a-queue-with-a-name-as-long-as-applications-give-them:";
     let fill = format!(
@@ -132,7 +132,6 @@ fn calibrate_work_units(cluster: &Cluster, seconds: u64) -> u64 {
 /// The leader and one follower have a single core each, which Raft shares with the script. The script runs for longer
 /// than any Raft timeout.
 #[test]
-#[ignore = "takes long"]
 fn an_endless_script_causes_no_election_and_no_error() {
     let timeouts = [
         "--cluster-election-ms",
@@ -142,7 +141,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
         "--busy-reply-threshold",
         "0",
     ];
-    let mut cluster = Cluster::on_loopback(3, 1, &timeouts).with_cores(&[1, 1, 3]);
+    let mut cluster = Cluster::on_loopback(3, &timeouts).with_cores(&[1, 1, 3]);
     cluster.bootstrap(3);
     if cluster.leader() == 2 {
         let transfer = format!("RAFT TRANSFER {}", cluster.address(0));
@@ -198,7 +197,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
 #[test]
 fn script_limit_settings_require_cluster_version_2() {
     let old = Some(("QUORATE_SPEAKS", "1"));
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--script-max-work", "5000000"];
     cluster.start_with_env_var(0, &args, None);

@@ -34,7 +34,7 @@ fn expect_setup_state(client: &mut Connection) {
 
 #[test]
 fn idempotent_producers_and_nacked_entries_survive_a_checkpoint() {
-    let mut server = Server::start(1, &["--stream-idmp-maxsize", "7"]);
+    let mut server = Server::start(&["--stream-idmp-maxsize", "7"]);
     let mut client = connect(&server);
     client.pipeline(&SETUP_COMMANDS).unwrap();
     assert_eq!(client.run("SAVE"), ok());
@@ -53,7 +53,7 @@ fn idempotent_producers_and_nacked_entries_replicate_from_redis_8() {
     let Some(redis) = Redis::start_pinned("redis-8", temp_dir.path(), &[]) else {
         return;
     };
-    let (server, mut source) = (Server::start(1, &[]), redis.connect());
+    let (server, mut source) = (Server::start(&[]), redis.connect());
     let mut client = connect(&server);
     // Database 0 is transferred by the full sync, and database 1 by the replication stream.
     source.pipeline(&SETUP_COMMANDS).unwrap();
@@ -79,7 +79,7 @@ fn idempotent_producers_and_nacked_entries_replicate_from_redis_8() {
 
 #[test]
 fn an_older_redis_loads_a_full_sync_with_idempotent_producers_and_nacked_entries() {
-    let (server, redis) = (Server::start(1, &[]), Redis::start());
+    let (server, redis) = (Server::start(&[]), Redis::start());
     let (mut client, mut replica) = (connect(&server), redis.connect());
     client.pipeline(&SETUP_COMMANDS).unwrap();
     replica.run(&format!("REPLICAOF 127.0.0.1 {}", server.port()));
@@ -99,7 +99,7 @@ fn an_older_redis_loads_a_full_sync_with_idempotent_producers_and_nacked_entries
 /// This differs from Redis, where neither a duplicate idempotent `XADD` nor `XNACK` aborts the transaction.
 #[test]
 fn stream_metadata_changes_abort_a_watch() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let (mut watcher, mut client) = (connect(&server), connect(&server));
     client.pipeline(&SETUP_COMMANDS).unwrap();
     for line in [SETUP_COMMANDS[1], SETUP_COMMANDS[6]] {
@@ -115,7 +115,7 @@ fn stream_metadata_changes_abort_a_watch() {
 
 #[test]
 fn cluster_version_1_rejects_idempotent_producers_and_xnack() {
-    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]);
     cluster.start_with_env_var(
         0,
         &["--stream-idmp-maxsize", "7"],

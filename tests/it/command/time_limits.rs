@@ -7,7 +7,7 @@ const MAX_TIME: &str = "9223372036854775807";
 
 #[test]
 fn a_timeout_that_overflows_is_refused() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     for command in [
         "WAIT 1",

@@ -4,7 +4,7 @@ use std::io::BufRead;
 use std::process::Command;
 
 use crate::api::http::{self, HttpResponse};
-use crate::kit::{Server, Value, bulk, eventually, ok, program};
+use crate::kit::{SERVER_CORES, Server, Value, bulk, eventually, ok, program};
 
 /// Sequences that some parsers treat as a line break.
 const LINE_BREAKS: [&str; 8] = [
@@ -57,7 +57,7 @@ fn no_injection_through_settings() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join(injection_text(&LINE_BREAKS));
     std::fs::write(&file, "").unwrap();
-    let server = Server::start_with_config(&file, 1);
+    let server = Server::start_with_config(&file, SERVER_CORES);
     let mut resp_client = server.client();
     let info = resp_client.run("INFO server").text();
     assert!(info.contains("x\\r\\nforged:1"), "{info}");
@@ -79,7 +79,7 @@ fn no_injection_through_settings() {
 
 #[test]
 fn no_injection_into_error_or_status_replies() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let (mut resp_client, text) = (server.client(), "x\r\n+forged\r\n");
     for request in [
         &[text][..],
@@ -101,7 +101,7 @@ fn no_injection_into_error_or_status_replies() {
 
 #[test]
 fn no_injection_into_client_or_user_lists() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut resp_client = server.client();
     for text in ["x forged=1", "x\nforged", "x\u{2028}forged"] {
         assert!(

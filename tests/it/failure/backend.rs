@@ -172,7 +172,7 @@ fn each_io_backend_recovers_data_written_by_the_other_before_a_crash() {
 
 #[test]
 fn a_cluster_can_mix_io_backends() {
-    let mut cluster = Cluster::on_loopback(3, 1, &SMALL_LOG_ARGS[..]);
+    let mut cluster = Cluster::on_loopback(3, &SMALL_LOG_ARGS[..]);
     let peers = cluster.peers(3);
     for (node, wanted) in ["epoll", "uring", "epoll"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--io-backend", wanted]);

@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
+use quorate::catalog::version::NEWEST;
+
 use super::kernel::{set_rlimit, start_restricted};
 use super::{BASE_NODE_ARGS, check_keys, check_restarted, set_until_refused};
 use crate::kit::{
@@ -228,7 +230,7 @@ fn http_subscribers_and_clients_leave_descriptors_for_health_probes() {
 
 #[test]
 fn saving_the_cluster_version_is_retried_until_a_descriptor_is_free() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers];
     cluster.start(0, &args);
@@ -253,7 +255,9 @@ fn saving_the_cluster_version_is_retried_until_a_descriptor_is_free() {
         cluster.output(follower).contains("cannot persist")
     });
     set_soft_open_files_limit(cluster.process_id(follower), soft);
-    eventually("version 3 is saved", || is_saved("3"));
+    eventually("the newest version is saved", || {
+        is_saved(&NEWEST.to_string())
+    });
 }
 
 /// The highest descriptor numbers are reserved for files and peer connections. Lowering the limit after startup mimics
@@ -280,7 +284,9 @@ fn listeners_leave_reserved_descriptors_free_after_the_limit_is_lowered() {
 
 #[test]
 fn peer_and_client_connections_wait_while_a_node_is_out_of_descriptors() {
-    let mut cluster = Cluster::start_three_nodes(&[]);
+    // Each core has a pending accept; see below.
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1]);
+    cluster.bootstrap(3);
     let (leader, restarted) = (cluster.leader(), cluster.follower());
     let others = [leader, 3 - leader - restarted];
     let mut client = cluster.connect(leader);

@@ -44,7 +44,11 @@ fn memory_size_and_core_count_come_from_the_cgroup_of_the_process() {
         echo "30 22 0:26 / $PWD/groups rw - cgroup2 cgroup2 rw" >mountinfo
         mount --bind cgroup /proc/$$/cgroup
         mount --bind mountinfo /proc/$$/mountinfo"#;
-    let mut node = start_in_mount_namespace(prepare, directory.path(), &["--maxmemory", "25%"]);
+    let mut node = start_in_mount_namespace(
+        prepare,
+        directory.path(),
+        &["--maxmemory", "25%", "--cores", "0"],
+    );
     let info = node.connect().run("INFO").text();
     assert_eq!(field(&info, "total_system_memory"), Some("1000000000"));
     assert_eq!(field(&info, "maxmemory"), Some("250000000"));

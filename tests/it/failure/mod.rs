@@ -20,8 +20,8 @@ use std::path::Path;
 
 use crate::kit::{Connection, Node, Value, bulk, ok};
 
-/// Server arguments: one core, and small log segments so that a disk fills up quickly.
-const BASE_NODE_ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
+/// Server arguments: small log segments so that a disk fills up quickly.
+const BASE_NODE_ARGS: [&str; 2] = ["--log-segment-size", "1mb"];
 
 /// Whether the process runs as root, which is needed to mount file systems or switch users. If not, reports `test` as
 /// skipped.

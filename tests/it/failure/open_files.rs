@@ -41,7 +41,7 @@ fn the_segment_log_waits_while_out_of_file_descriptors() {
 #[ignore = "has to fill a memtable of 64 MiB"]
 fn the_fjall_log_waits_while_out_of_file_descriptors() {
     let directory = tempfile::tempdir().unwrap();
-    let args = ["--cores", "1", "--log-backend", "fjall"];
+    let args = ["--log-backend", "fjall"];
     let mut node = Node::start(directory.path(), &args);
     write_without_descriptors(&mut node, 1 << 20, 100);
     node.stop();
@@ -52,7 +52,7 @@ fn the_fjall_log_waits_while_out_of_file_descriptors() {
 #[test]
 fn the_change_feed_loses_nothing_while_out_of_file_descriptors() {
     let directory = tempfile::tempdir().unwrap();
-    let args = ["--cores", "1", "--change-feed-size", "8mb"];
+    let args = ["--change-feed-size", "8mb"];
     let mut node = Node::start(directory.path(), &args);
     let mut connection = node.connect();
     let sizes = || {

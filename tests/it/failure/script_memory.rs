@@ -87,7 +87,9 @@ fn scripts_and_functions_are_stopped_before_rlimit_as_is_reached_and_replay_iden
 
 #[test]
 fn the_member_with_least_memory_sets_the_script_limit_until_it_is_removed() {
-    let mut cluster = Cluster::start_three_nodes(&[]);
+    // The limit is divided by the number of shards.
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1]);
+    cluster.bootstrap(3);
     let (leader, small) = (cluster.leader(), cluster.follower());
     let mut client = cluster.connect(leader);
     limit_address_space(cluster.process_id(small), 400 * MIB);
@@ -160,7 +162,11 @@ fn with_1mb_value(script: &str) -> String {
 
 /// Starts a node with so little address space that a script may grow the dataset by only 128 MiB.
 fn start_memory_limited_node(directory: &std::path::Path) -> (Node, Connection) {
-    let mut node = Node::start(directory, &BASE_NODE_ARGS);
+    // The limit is divided by the number of shards.
+    let mut node = Node::start(
+        directory,
+        &[&BASE_NODE_ARGS[..], &["--cores", "1"]].concat(),
+    );
     let mut client = node.connect();
     limit_address_space(node.process_id(), 400 * MIB);
     eventually("the lower memory limit to apply", || {
@@ -223,7 +229,7 @@ fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
 
 #[test]
 fn replicas_with_different_shard_counts_stop_a_script_at_the_same_write() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
     limit_address_space(cluster.process_id(0), 400 * MIB);

@@ -87,10 +87,7 @@ fn a_fjall_log_recovers_from_a_full_disk() {
     let Some(disk) = MountedFs::tmpfs(16 * KIB) else {
         return;
     };
-    let mut node = Node::start(
-        &disk.data_dir(),
-        &["--cores", "1", "--log-backend", "fjall"],
-    );
+    let mut node = Node::start(&disk.data_dir(), &["--log-backend", "fjall"]);
     let mut connection = node.connect();
     set_with_retry(&mut connection, "before", "1");
     disk.fill(0);
@@ -109,7 +106,7 @@ fn a_restarted_node_reclaims_space_on_a_disk_filled_by_the_log() {
     let Some(disk) = MountedFs::tmpfs(64 * KIB) else {
         return;
     };
-    let args = ["--cores", "1", "--log-segment-size", "1mb"];
+    let args = ["--log-segment-size", "1mb"];
     let mut node = Node::start(&disk.data_dir(), &args);
     let mut connection = node.connect();
     overwrite(&mut connection, 1, 50 * KIB, 160);
@@ -133,7 +130,7 @@ fn a_restarted_node_reclaims_space_on_a_disk_filled_by_the_log() {
 fn cluster_on_tmpfs(disk_kib: usize, args: &[&str]) -> Option<(Vec<MountedFs>, Cluster)> {
     let disks = (0..3).map(|_| MountedFs::tmpfs(disk_kib));
     let disks: Vec<MountedFs> = disks.collect::<Option<_>>()?;
-    let mut cluster = Cluster::on_loopback(3, 1, args);
+    let mut cluster = Cluster::on_loopback(3, args);
     for (node, disk) in disks.iter().enumerate() {
         cluster.set_directory(node, &disk.data_dir());
     }

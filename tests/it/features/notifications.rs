@@ -75,7 +75,7 @@ fn overwrites_and_changed_fields_are_announced_as_by_redis() {
 
 #[test]
 fn an_expired_field_is_named() {
-    let server = Server::start(1, &["--notify-keyspace-events", "hV"]);
+    let server = Server::start(&["--notify-keyspace-events", "hV"]);
     let (mut client, mut listener) = (server.client(), server.client());
     listener.run("SUBSCRIBE __subkeyspaceevent@0__:hexpired|h");
     client.run("HSETEX h PX 1 FIELDS 1 field v");
@@ -84,7 +84,7 @@ fn an_expired_field_is_named() {
 
 #[test]
 fn one_keys_events_arrive_in_order_although_its_commands_run_on_different_shards() {
-    let server = Server::start(4, &["--notify-keyspace-events", "KA"]);
+    let server = Server::with_cores(4, &["--notify-keyspace-events", "KA"]);
     let (mut client, mut listener) = (server.client(), server.client());
     listener.run("PSUBSCRIBE __keyspace@0__:*");
     let delete = "return redis.call('del', ARGV[1])";

@@ -112,7 +112,7 @@ fn keys_of_eventually_consistent_databases_are_tracked() {
 #[test]
 fn keys_read_by_scripts_are_tracked() {
     for cores in CORE_COUNTS {
-        let server = Server::start(cores, &[]);
+        let server = Server::with_cores(cores, &[]);
         let mut cache = CachingClient::new(open_connection(&server), "");
         let mut writer = server.client();
         for (script, keys) in [("EVAL_RO", "KEYS[1]"), ("EVAL", "KEYS[1]"), ("EVAL", "'k'")] {

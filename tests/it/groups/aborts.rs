@@ -53,7 +53,7 @@ fn keyless_events(client: &HttpClient) -> Vec<(u64, String)> {
 
 #[test]
 fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[3, 2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[3, 2, 1, 1]);
     let http = HttpClient::in_namespace_of(&cluster.endpoint(0), free_port());
     let (peers, port) = (cluster.peers(2), http.port.to_string());
     let with_feed = [
@@ -144,7 +144,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
 
 #[test]
 fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[2, 1, 1]);
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
     expect_replies(&mut cluster.connect(1), &[("SET c 1", "OK")]);
@@ -172,7 +172,7 @@ fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
 
 #[test]
 fn a_committed_split_cannot_be_aborted() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     cluster.bootstrap(1);
     expect_replies(&mut cluster.connect(0), &[("SET a 1", "OK")]);
     add_crashing_learner(&mut cluster, 1, "slots-given");
@@ -192,7 +192,7 @@ fn a_committed_split_cannot_be_aborted() {
 
 #[test]
 fn a_voter_removed_from_a_split_off_group_does_not_rejoin_the_original_group() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..3, 8192);
     let (parent, address) = (cluster.address(0), cluster.address(2));

@@ -6,6 +6,8 @@ use std::time::Duration;
 use quorate::base::limits::VERSION_POLL_MS;
 use quorate::storage::log::meta::MetaStore;
 
+use quorate::catalog::version::NEWEST;
+
 use super::{
     await_groups, bootstrap_groups, expect_replies, group_nodes, split_command, split_off,
 };
@@ -15,7 +17,7 @@ use crate::kit::{Cluster, command, eventually, format_reply, ok};
 fn nine_nodes_form_three_groups_that_fail_independently() {
     // One key in each group.
     const KEYS: [&str; 3] = ["b", "c", "a"];
-    let mut cluster = Cluster::on_loopback(9, 1, &[]);
+    let mut cluster = Cluster::on_loopback(9, &[]);
     let zone_of = |node: usize| format!("zone{}", node / 3);
     bootstrap_groups(&mut cluster, 3, zone_of);
     let groups = [0, 5461, 10922].map(|slot| group_nodes(&cluster, slot));
@@ -89,7 +91,7 @@ fn nine_nodes_form_three_groups_that_fail_independently() {
 
 #[test]
 fn a_node_warns_if_its_cluster_was_initialized_without_its_groups() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     cluster.start(0, &[]);
     let first = cluster.address(0);
     cluster.start(1, &["--join", &first, "--groups", "2"]);
@@ -100,7 +102,7 @@ fn a_node_warns_if_its_cluster_was_initialized_without_its_groups() {
 
 #[test]
 fn a_forced_recovery_of_one_group_does_not_affect_the_other_group() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let (first, second) = (group_nodes(&cluster, 0)[0], group_nodes(&cluster, 8192));
     expect_replies(&mut cluster.connect(first), &[("SET a 1", "OK")]);
@@ -118,7 +120,7 @@ fn a_forced_recovery_of_one_group_does_not_affect_the_other_group() {
 #[test]
 fn no_group_raises_its_cluster_version_before_all_nodes_are_upgraded() {
     let old = Some(("QUORATE_SPEAKS", "2"));
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.start_with_env_var(0, &[], old);
     let first = cluster.address(0);
     for node in 1..4 {
@@ -145,21 +147,24 @@ fn no_group_raises_its_cluster_version_before_all_nodes_are_upgraded() {
     });
 
     upgrade(&mut cluster, 3);
-    eventually("the first group is at cluster version 3", || {
-        versions(&cluster)[0] == 3
+    eventually("the first group is at the newest cluster version", || {
+        versions(&cluster)[0] == u64::from(NEWEST)
     });
     eventually("a setting of version 3 is accepted", || {
         cluster.try_run(0, "CONFIG SET min-durability all") == Some(ok())
     });
     eventually(
         "the other group to have the version and the setting",
-        || versions(&cluster) == [3; 4] && cluster.info_field(3, "server", "durability") == "all",
+        || {
+            versions(&cluster) == [u64::from(NEWEST); 4]
+                && cluster.info_field(3, "server", "durability") == "all"
+        },
     );
 }
 
 #[test]
 fn a_cluster_whose_id_was_lost_with_its_bootstrap_node_can_split() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.bootstrap(3);
     let id_of = |cluster: &Cluster, node| cluster.raft_field(node, "raft_cluster_id");
     let is_known = |id: &String| id.bytes().any(|digit| digit != b'0');

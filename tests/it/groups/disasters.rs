@@ -80,7 +80,7 @@ fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
 /// Returns a cluster in which nodes 0 to 2 form group 0, node 3 is group 8192, and node 4 is group 4096. Node 2 is
 /// stopped, and has missed the split that created group 4096.
 fn cluster_with_a_missed_split() -> Cluster {
-    set_up_missed_split(Cluster::on_loopback(5, 1, &[]))
+    set_up_missed_split(Cluster::on_loopback(5, &[]))
 }
 
 fn set_up_missed_split(cluster: Cluster) -> Cluster {
@@ -101,7 +101,7 @@ fn set_up_missed_split(cluster: Cluster) -> Cluster {
 
 #[test]
 fn a_leader_that_crashes_right_after_a_split_restarts_knowing_the_new_group_without_a_quorum() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.bootstrap(2);
     add_learners(&mut cluster, 2..4);
     let leader = cluster.leader();
@@ -289,7 +289,7 @@ fn a_recovered_group_learns_of_a_missed_split_from_a_third_group_and_cannot_spli
 #[test]
 fn a_group_known_only_from_the_assume_down_flag_blocks_unforced_splits_and_regains_its_slots_on_return()
  {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     eventually("the learner knows the cluster's id", || {
@@ -333,7 +333,7 @@ fn a_group_known_only_from_the_assume_down_flag_blocks_unforced_splits_and_regai
 
 #[test]
 fn status_reports_a_differing_catalog_until_the_group_catches_up() {
-    let Some(mut cluster) = Cluster::with_network(3, 1, &["--protected-mode", "no"]) else {
+    let Some(mut cluster) = Cluster::with_network(3, &["--protected-mode", "no"]) else {
         return;
     };
     cluster.bootstrap(1);
@@ -370,7 +370,7 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
     let tls = certificates.server_args(0);
     let mut args = vec!["--tls-cluster", "yes"];
     args.extend(tls.iter().map(String::as_str));
-    let mut cluster = Cluster::on_loopback(4, 1, &args);
+    let mut cluster = Cluster::on_loopback(4, &args);
     let peers = cluster.peers(3);
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
@@ -404,7 +404,7 @@ fn a_group_with_a_witness_is_recovered_over_tls() {
 #[test]
 #[ignore = "takes long"]
 fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
-    let mut cluster = Cluster::on_loopback(5, 1, &[]).with_cores(&[1, 1, 1, 2, 1]);
+    let mut cluster = Cluster::on_loopback(5, &[]).with_cores(&[1, 1, 1, 2, 1]);
     cluster.bootstrap(3);
     expect_replies(&mut cluster.connect(2), &[("SET a old", "OK")]);
     checkpoint_and_stop(&mut cluster, 2);
@@ -487,7 +487,7 @@ fn recover_as_group_flags(cluster: &Cluster, group: u16, live_node: usize) -> St
 
 #[test]
 fn a_wiped_first_group_does_not_bootstrap_a_second_cluster_and_can_be_restored_from_a_backup() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[2, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(2);
     split_off(&mut cluster, 2..3, 8192);
@@ -540,7 +540,7 @@ fn a_wiped_first_group_does_not_bootstrap_a_second_cluster_and_can_be_restored_f
 #[test]
 #[ignore = "takes long"]
 fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 3, 1, 1]);
+    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[1, 3, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(1);
     expect_replies(
@@ -604,7 +604,7 @@ fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
 }
 
 fn cluster_with_a_missed_split_at_version_2() -> Cluster {
-    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    let mut cluster = Cluster::on_loopback(5, &[]);
     cluster.set_env_var(Some(("QUORATE_SPEAKS", "2")));
     let mut cluster = set_up_missed_split(cluster);
     assert_eq!(cluster.raft_number(0, "raft_cluster_version"), 2);

@@ -52,7 +52,7 @@ fn reconfigure(mut connection: Connection, stopping: &AtomicBool) {
 
 #[test]
 fn commands_for_another_group_run_once_and_in_order_when_its_leader_fails() {
-    let mut cluster = Cluster::on_loopback(6, 1, &[]).with_cores(&[1, 3, 1, 2, 1, 3]);
+    let mut cluster = Cluster::on_loopback(6, &[]).with_cores(&[1, 3, 1, 2, 1, 3]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let groups = [0, 8192].map(|slot| group_nodes(&cluster, slot));
 

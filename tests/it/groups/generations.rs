@@ -62,7 +62,7 @@ fn write_and_expect_new_positions_and_etags(
 
 #[test]
 fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
-    let mut cluster = Cluster::on_loopback(2, 1, &FEED_ARGS).with_cores(&[4, 1]);
+    let mut cluster = Cluster::on_loopback(2, &FEED_ARGS).with_cores(&[4, 1]);
     let mut client = start_with_http(&mut cluster, 0, &[]);
     for (leader, survivor) in [(0, 1), (1, 0)] {
         let address = cluster.address(leader);
@@ -92,7 +92,7 @@ fn each_recovery_causes_a_feed_gap_and_invalidates_etags() {
 
 #[test]
 fn recovering_a_group_other_than_the_first_causes_a_feed_gap_and_invalidates_etags() {
-    let mut cluster = Cluster::on_loopback(3, 1, &FEED_ARGS).with_cores(&[1, 1, 4]);
+    let mut cluster = Cluster::on_loopback(3, &FEED_ARGS).with_cores(&[1, 1, 4]);
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
     cluster.stop(1);
@@ -115,7 +115,7 @@ fn recovering_a_group_other_than_the_first_causes_a_feed_gap_and_invalidates_eta
 
 #[test]
 fn a_restored_group_reports_a_feed_gap_and_invalidates_watches_made_through_other_groups() {
-    let mut cluster = Cluster::on_loopback(3, 1, &FEED_ARGS).with_cores(&[1, 4, 1]);
+    let mut cluster = Cluster::on_loopback(3, &FEED_ARGS).with_cores(&[1, 4, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);

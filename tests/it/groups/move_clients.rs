@@ -8,7 +8,7 @@ use crate::kit::{Cluster, Value, bulk, command, eventually, format_reply, progra
 
 #[test]
 fn a_move_redirects_blocked_clients_aborts_watchers_and_invalidates_tracked_keys() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]).with_cores(&[2, 3]);
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2, 3]);
     let [low, high] = two_groups(&mut cluster);
     // `{b}` moves, and `{bar}` stays.
     expect_replies(
@@ -73,7 +73,7 @@ fn a_move_redirects_blocked_clients_aborts_watchers_and_invalidates_tracked_keys
 
 /// Starts groups 0, 5461 and 10922 with one node each.
 fn three_groups() -> (Cluster, [usize; 3]) {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     bootstrap_groups(&mut cluster, 3, |node| format!("zone{node}"));
     let nodes = [0, 5461, 10922].map(|group| group_nodes(&cluster, group)[0]);
     (cluster, nodes)
@@ -153,7 +153,7 @@ fn the_backup_tool_starts_over_if_slots_move_meanwhile() {
         "{errors}"
     );
 
-    let mut restored = Cluster::on_loopback(1, 1, &[]);
+    let mut restored = Cluster::on_loopback(1, &[]);
     restore(&restored, 0, &folder, &[]);
     restored.start(0, &[]);
     await_reply(&restored, 0, "DBSIZE", ":1000");
@@ -163,7 +163,7 @@ fn the_backup_tool_starts_over_if_slots_move_meanwhile() {
 fn slots_that_move_away_and_back_get_a_new_scheduled_backup() {
     let backups = tempfile::tempdir().unwrap();
     let folder = backups.path();
-    let mut cluster = Cluster::on_loopback(2, 1, &["--backup-dir", folder.to_str().unwrap()]);
+    let mut cluster = Cluster::on_loopback(2, &["--backup-dir", folder.to_str().unwrap()]);
     let [low, _] = two_groups(&mut cluster);
     let await_backups = |slots: &str, count: usize| {
         eventually(&format!("{count} backups of slots {slots}"), || {
@@ -185,7 +185,7 @@ fn slots_that_move_away_and_back_get_a_new_scheduled_backup() {
     move_slots(&cluster, low, "3000 8191 TO 0");
     await_backups("0-8191", 2);
     await_backups("8192-16383", 2);
-    let mut restored = Cluster::on_loopback(1, 1, &[]);
+    let mut restored = Cluster::on_loopback(1, &[]);
     restore(&restored, 0, folder, &[]);
     restored.start(0, &[]);
     await_reply(&restored, 0, "GET {b}late", "1");

@@ -59,7 +59,7 @@ pub fn move_slots(cluster: &Cluster, node: usize, arguments: &str) {
 
 #[test]
 fn everything_about_a_key_moves_and_survives_a_restart() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]).with_cores(&[3, 2]);
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[3, 2]);
     let [low, high] = two_groups(&mut cluster);
     let mut connection = cluster.connect(low);
     expect_replies(
@@ -111,7 +111,7 @@ fn everything_about_a_key_moves_and_survives_a_restart() {
 
     let folder = cluster.directory(low).with_extension("backups");
     back_up(&cluster, program(), &folder);
-    let mut restored = Cluster::on_loopback(1, 1, &[]);
+    let mut restored = Cluster::on_loopback(1, &[]);
     restore(&restored, 0, &folder, &[]);
     restored.start(0, &[]);
     await_reply(&restored, 0, "DBSIZE", ":5006");
@@ -119,7 +119,7 @@ fn everything_about_a_key_moves_and_survives_a_restart() {
 
 #[test]
 fn a_move_is_refused_with_its_reason_and_can_be_aborted() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     let [low, high] = two_groups(&mut cluster);
     let mut connection = cluster.connect(low);
     fill(&mut connection, 20_000);
@@ -157,7 +157,7 @@ fn a_move_is_refused_with_its_reason_and_can_be_aborted() {
 
 #[test]
 fn non_cluster_clients_see_no_error_while_slots_move_back_and_forth() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[2, 1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[2, 1, 3, 1]);
     two_groups(&mut cluster);
     fill(&mut cluster.connect(0), 100);
     let sizes = |node| cluster.connect(node).run("RAFT SLOTSIZES").elements().len();
@@ -185,7 +185,7 @@ fn non_cluster_clients_see_no_error_while_slots_move_back_and_forth() {
 
 #[test]
 fn a_move_completes_after_a_crash_at_each_step() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     let [low, high] = two_groups(&mut cluster);
     fill(&mut cluster.connect(low), 2000);
     run_under_write_load(&mut cluster, |cluster, load| {
@@ -214,7 +214,7 @@ fn a_move_completes_after_a_crash_at_each_step() {
 
 #[test]
 fn a_recovery_warns_of_slots_that_came_by_a_move() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     let [low, high] = two_groups(&mut cluster);
     move_slots(&cluster, low, "100 199 TO 8192");
     for node in group_nodes(&cluster, 8192) {
@@ -226,7 +226,7 @@ fn a_recovery_warns_of_slots_that_came_by_a_move() {
 
 #[test]
 fn a_node_that_has_just_restarted_starts_a_move() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     let [low, high] = two_groups(&mut cluster);
     for slot in 0..4 {
         cluster.kill(high);

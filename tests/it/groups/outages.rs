@@ -6,7 +6,7 @@ use crate::kit::{Cluster, Value, bulk, integer, ok};
 
 /// Starts two groups of `size` nodes. Returns a node of the first, and the nodes of the second with its leader last.
 fn start_groups(size: usize, args: &[&str]) -> (Cluster, usize, Vec<usize>) {
-    let mut cluster = Cluster::on_loopback(2 * size, 1, args);
+    let mut cluster = Cluster::on_loopback(2 * size, args);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let (near, mut far) = (group_nodes(&cluster, 0)[0], group_nodes(&cluster, 8192));
     let line = format!("SET {HIGH_SLOT_TAG}key value");

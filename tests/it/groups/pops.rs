@@ -5,7 +5,7 @@ use crate::kit::{Cluster, Value, bulk, eventually, ok};
 
 #[test]
 fn pops_for_another_group_are_confirmed_or_undone_and_its_outage_is_reported_as_loading() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let [near, far] = [0, 8192].map(|slot| group_nodes(&cluster, slot)[0]);
     let (mut connection, tag) = (cluster.connect(near), HIGH_SLOT_TAG);

@@ -80,7 +80,7 @@ fn scale_out_and_in(cluster: &mut Cluster, mut await_clients: impl FnMut()) {
 }
 
 fn start_first_group(args: &[&str]) -> Cluster {
-    let mut cluster = Cluster::on_loopback(7, 1, args);
+    let mut cluster = Cluster::on_loopback(7, args);
     cluster.bootstrap(3);
     fill(&mut cluster.connect(cluster.leader()), 5000);
     cluster
@@ -133,7 +133,6 @@ fn history_is_linearizable_from_one_group_to_three_and_back() {
 
 /// Each script checks every reply against its own count.
 #[test]
-#[ignore = "takes long"]
 fn cluster_clients_count_exactly_from_one_group_to_three_and_back() {
     let mut cluster = start_first_group(&["--follower-mode", "redirect"]);
     let start = |(interpreter, script): (&Path, &str)| {

@@ -84,7 +84,7 @@ fn expect_all_keys(connection: &mut Connection, count: usize) {
 #[test]
 fn every_node_answers_for_all_groups() {
     let mut cluster =
-        Cluster::on_loopback(4, 1, &["--enable-debug-command", "yes"]).with_cores(&[1, 4, 2, 3]);
+        Cluster::on_loopback(4, &["--enable-debug-command", "yes"]).with_cores(&[1, 4, 2, 3]);
     let [low, high] = two_groups(&mut cluster);
     let mut connection = cluster.connect(low);
     fill(&mut connection, 1000);
@@ -208,7 +208,7 @@ fn every_node_answers_for_all_groups() {
 #[test]
 fn replies_stay_complete_through_splits_and_moves() {
     const KEYS: usize = 40_000;
-    let mut cluster = Cluster::on_loopback(3, 1, CLUSTER_SCOPE).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, CLUSTER_SCOPE).with_cores(&[1, 3, 1]);
     cluster.bootstrap(1);
     await_reply(
         &cluster,
@@ -280,7 +280,6 @@ fn replies_stay_complete_through_splits_and_moves() {
 fn a_group_that_is_down_fails_the_command_and_nothing_is_flushed() {
     let mut cluster = Cluster::on_loopback(
         2,
-        1,
         &["--keyspace-scope", "cluster", "--no-quorum-timeout", "1000"],
     );
     let [low, high] = two_groups(&mut cluster);
@@ -321,7 +320,6 @@ fn a_group_that_is_down_fails_the_command_and_nothing_is_flushed() {
 fn cluster_clients_see_one_shard_and_the_tools_see_every_group() {
     let mut cluster = Cluster::on_loopback(
         3,
-        1,
         &["--keyspace-scope", "cluster", "--follower-mode", "redirect"],
     );
     bootstrap_groups(&mut cluster, 3, |node| format!("zone{node}"));
@@ -352,7 +350,7 @@ fn cluster_clients_see_one_shard_and_the_tools_see_every_group() {
 
 #[test]
 fn a_split_counts_only_the_commands_that_the_scope_does_not_keep_working() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let (mut connection, split) = (cluster.connect(0), split_command(&cluster, 1..2, ""));

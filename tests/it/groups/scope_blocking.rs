@@ -78,7 +78,7 @@ const WAKEUPS: [(&str, &str, &str); 14] = [
 
 #[test]
 fn every_blocking_command_waits_through_every_node() {
-    let mut cluster = Cluster::on_loopback(4, 1, CLUSTER_SCOPE).with_cores(&[1, 4, 2, 3]);
+    let mut cluster = Cluster::on_loopback(4, CLUSTER_SCOPE).with_cores(&[1, 4, 2, 3]);
     two_groups(&mut cluster);
     for node in 0..4 {
         let mut writer = cluster.connect((node + 1) % 4);
@@ -157,7 +157,7 @@ fn every_blocking_command_waits_through_every_node() {
 
 #[test]
 fn waiters_are_served_in_order_and_not_after_their_waits_have_ended() {
-    let mut cluster = Cluster::on_loopback(2, 3, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(2, CLUSTER_SCOPE).with_cores(&[3]);
     let [low, high] = two_groups(&mut cluster);
     let (mut admin, mut writer) = (cluster.connect(low), cluster.connect(high));
     let [mut first, gone, mut second, mut third] = block(
@@ -235,9 +235,9 @@ fn waiters_are_served_in_order_and_not_after_their_waits_have_ended() {
 fn clients_stay_blocked_through_a_split_a_move_and_an_outage() {
     let mut cluster = Cluster::on_loopback(
         2,
-        2,
         &["--keyspace-scope", "cluster", "--no-quorum-timeout", "1000"],
-    );
+    )
+    .with_cores(&[2]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let mut writer = cluster.connect(0);
@@ -303,7 +303,7 @@ fn clients_stay_blocked_through_a_split_a_move_and_an_outage() {
 
 #[test]
 fn a_client_that_leaves_while_a_group_is_silent_takes_nothing() {
-    let mut cluster = Cluster::on_loopback(2, 1, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(2, CLUSTER_SCOPE);
     let [low, high] = two_groups(&mut cluster);
     let mut admin = cluster.connect(low);
     admin

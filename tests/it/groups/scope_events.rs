@@ -34,7 +34,7 @@ fn expect_invalidation(connection: &mut Connection, key: &str) {
 
 #[test]
 fn tracked_reads_and_prefixes_are_invalidated_through_every_node() {
-    let mut cluster = Cluster::on_loopback(4, 1, CLUSTER_SCOPE).with_cores(&[1, 4, 2, 3]);
+    let mut cluster = Cluster::on_loopback(4, CLUSTER_SCOPE).with_cores(&[1, 4, 2, 3]);
     two_groups(&mut cluster);
     for node in 0..4 {
         let mut writer = cluster.connect((node + 1) % 4);
@@ -78,7 +78,7 @@ fn tracked_reads_and_prefixes_are_invalidated_through_every_node() {
 
 #[test]
 fn subscribers_get_each_notification_once_by_their_own_nodes_setting() {
-    let mut cluster = Cluster::on_loopback(4, 3, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(4, CLUSTER_SCOPE).with_cores(&[3]);
     let [low, high] = two_groups(&mut cluster);
     let mut writer = cluster.connect(low);
     let [mut of_key, mut of_sets, mut of_fields] = [
@@ -138,14 +138,14 @@ fn subscribers_get_each_notification_once_by_their_own_nodes_setting() {
 fn clients_learn_that_they_may_have_missed_events() {
     let mut cluster = Cluster::on_loopback(
         2,
-        2,
         &[
             "--keyspace-scope",
             "cluster",
             "--notify-keyspace-events",
             "KA",
         ],
-    );
+    )
+    .with_cores(&[2]);
     cluster.bootstrap(1);
     let [mut before_split, mut unrelated] =
         ["__keyspace@0__:a", "news"].map(|channel| subscriber(&cluster, 0, channel));

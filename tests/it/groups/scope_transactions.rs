@@ -78,9 +78,9 @@ fn replies_equal_those_of_a_single_node() {
         "EVAL return(redis.call('exists',KEYS[1])) 1 @",
     ];
     const OTHERS: &[&str] = &["MSETNX @ 1 @ 2", "MSETNX @ 1 @", "WATCH @ @ @"];
-    let mut cluster = Cluster::on_loopback(6, 1, CLUSTER_SCOPE).with_cores(&[1, 4, 2, 3, 1, 2]);
+    let mut cluster = Cluster::on_loopback(6, CLUSTER_SCOPE).with_cores(&[1, 4, 2, 3, 1, 2]);
     three_groups(&mut cluster);
-    let (reference, mut rng) = (Server::start(1, &[]), StdRng::seed_from_u64(1));
+    let (reference, mut rng) = (Server::start(&[]), StdRng::seed_from_u64(1));
     for node in 0..6 {
         let mut lines = vec![format!("HELLO {}", 2 + node % 2)];
         for _ in 0..20 {
@@ -124,7 +124,7 @@ fn replies_equal_those_of_a_single_node() {
 
 #[test]
 fn a_refusal_by_any_group_leaves_all_unchanged() {
-    let mut cluster = Cluster::on_loopback(3, 2, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(3, CLUSTER_SCOPE).with_cores(&[2]);
     let nodes = three_groups(&mut cluster);
     let mut connection = cluster.connect(nodes[1]);
     for line in [
@@ -170,7 +170,7 @@ fn a_refusal_by_any_group_leaves_all_unchanged() {
 
 #[test]
 fn tracking_blocked_clients_and_cached_scripts_cover_every_part() {
-    let mut cluster = Cluster::on_loopback(2, 4, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(2, CLUSTER_SCOPE).with_cores(&[4]);
     let [low, high] = two_groups(&mut cluster);
     let (mut reader, mut writer) = (cluster.connect(low), cluster.connect(high));
     reader.pipeline(&["HELLO 3", "CLIENT TRACKING ON"]).unwrap();
@@ -240,7 +240,7 @@ fn crash_during(
 
 #[test]
 fn locks_end_without_their_coordinator() {
-    let mut cluster = Cluster::on_loopback(3, 2, PATIENT);
+    let mut cluster = Cluster::on_loopback(3, PATIENT).with_cores(&[2]);
     let [first, second, _] = three_groups(&mut cluster);
     let (mut connection, mut blocked) = (cluster.connect(first), cluster.connect(first));
     blocked.send(b"BLPOP {b}jobs 0\r\n").unwrap();
@@ -263,7 +263,7 @@ fn locks_end_without_their_coordinator() {
 
 #[test]
 fn a_lock_outlasts_an_outage_of_its_decider_a_checkpoint_and_a_restart() {
-    let mut cluster = Cluster::on_loopback(3, 2, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(3, CLUSTER_SCOPE).with_cores(&[2]);
     let [first, second, third] = three_groups(&mut cluster);
     await_reply(&cluster, first, "SET b 5 PX 600000", "OK");
     crash_during(
@@ -318,11 +318,8 @@ fn a_lock_outlasts_an_outage_of_its_decider_a_checkpoint_and_a_restart() {
 
 #[test]
 fn locks_end_while_a_voter_is_down_under_min_durability_all() {
-    let mut cluster = Cluster::on_loopback(
-        6,
-        1,
-        &[CLUSTER_SCOPE, &["--min-durability", "all"]].concat(),
-    );
+    let mut cluster =
+        Cluster::on_loopback(6, &[CLUSTER_SCOPE, &["--min-durability", "all"]].concat());
     let [low, _] = two_groups(&mut cluster);
     let coordinator = cluster.poll_until_some("a follower", |cluster| {
         group_nodes(cluster, 8192)
@@ -384,7 +381,7 @@ fn under_load(
 
 #[test]
 fn contended_locks_neither_reorder_nor_starve_other_commands() {
-    let mut cluster = Cluster::on_loopback(4, 1, PATIENT).with_cores(&[2, 1, 1, 4]);
+    let mut cluster = Cluster::on_loopback(4, PATIENT).with_cores(&[2, 1, 1, 4]);
     two_groups(&mut cluster);
     let step = |connection: &mut Connection| {
         let replies = connection
@@ -434,7 +431,7 @@ fn contended_locks_neither_reorder_nor_starve_other_commands() {
 
 #[test]
 fn accounts_keep_their_sum_while_leaders_are_killed() {
-    let mut cluster = Cluster::on_loopback(9, 1, CLUSTER_SCOPE);
+    let mut cluster = Cluster::on_loopback(9, CLUSTER_SCOPE);
     three_groups(&mut cluster);
     await_reply(&cluster, 0, "MSET a 0 b 0 c 0 d 0 e 0 f 0 g 0 h 0", "OK");
     let (acknowledged, sent) = (AtomicU64::new(0), AtomicU64::new(0));

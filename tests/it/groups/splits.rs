@@ -147,7 +147,7 @@ pub fn run_under_write_load(
 
 #[test]
 fn non_cluster_clients_see_no_error_during_two_splits() {
-    let mut cluster = Cluster::on_loopback(5, 1, &[]).with_cores(&[4, 1, 2, 3, 1]);
+    let mut cluster = Cluster::on_loopback(5, &[]).with_cores(&[4, 1, 2, 3, 1]);
     cluster.bootstrap(2);
     add_learners(&mut cluster, 2..5);
     cluster
@@ -185,7 +185,7 @@ fn non_cluster_clients_see_no_error_during_two_splits() {
 
 #[test]
 fn a_split_under_load_survives_node_kills() {
-    let mut cluster = Cluster::on_loopback(6, 1, &SMALL_LOG_ARGS).with_cores(&[1, 2, 1, 1, 1, 2]);
+    let mut cluster = Cluster::on_loopback(6, &SMALL_LOG_ARGS).with_cores(&[1, 2, 1, 1, 1, 2]);
     cluster.bootstrap(3);
     add_learners(&mut cluster, 3..6);
     run_under_write_load(&mut cluster, |cluster, load| {
@@ -235,7 +235,7 @@ fn a_split_under_load_survives_node_kills() {
 
 #[test]
 fn a_split_is_refused_with_its_reason_until_it_is_safe() {
-    let mut cluster = Cluster::on_loopback(2, 2, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let (mut first, mut learner) = (cluster.connect(0), cluster.connect(1));
@@ -354,10 +354,9 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn after_a_split_the_cluster_holds_more_data_than_the_maxmemory_of_one_node() {
     const VALUE_BYTES: usize = 32 << 10;
-    let mut cluster = Cluster::on_loopback(2, 1, &["--maxmemory", "48mb"]);
+    let mut cluster = Cluster::on_loopback(2, &["--maxmemory", "48mb"]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let mut connection = cluster.connect(0);
@@ -437,7 +436,7 @@ fn after_a_split_the_cluster_holds_more_data_than_the_maxmemory_of_one_node() {
 /// A node that has just been a voter still has connections to the other voters.
 #[test]
 fn a_stalled_leader_does_not_disturb_the_group_that_it_has_left() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     cluster.bootstrap(3);
     std::thread::sleep(Duration::from_millis(2 * PEER_PRECONNECT_MS));
     let staying = cluster.leader();

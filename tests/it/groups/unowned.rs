@@ -57,7 +57,7 @@ fn expect_identical_replicas(cluster: &Cluster, nodes: Range<usize>, keys: i64) 
 
 #[test]
 fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
-    let mut cluster = Cluster::on_loopback(4, 1, &SMALL_LOG_ARGS).with_cores(&[2, 1, 3, 2]);
+    let mut cluster = Cluster::on_loopback(4, &SMALL_LOG_ARGS).with_cores(&[2, 1, 3, 2]);
     cluster.bootstrap(3);
     write_keys_in_both_halves(&cluster, KEYS_PER_HALF);
     let leader = cluster.leader();
@@ -98,7 +98,7 @@ fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
 
 #[test]
 fn a_member_that_was_down_during_a_split_drops_unowned_keys_on_restart() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 2, 2, 1]);
+    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[1, 2, 2, 1]);
     cluster.bootstrap(3);
     write_keys_in_both_halves(&cluster, 5000);
     let (leader, absent) = (cluster.leader(), cluster.follower());
@@ -114,7 +114,7 @@ fn a_member_that_was_down_during_a_split_drops_unowned_keys_on_restart() {
 
 #[test]
 fn at_cluster_version_2_unowned_keys_are_dropped_through_the_log() {
-    let mut cluster = Cluster::on_loopback(3, 2, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[2]);
     let (peers, first) = (cluster.peers(2), cluster.address(0));
     let old = Some(("QUORATE_SPEAKS", "2"));
     let bootstrap_args = ["--cluster-peers", &peers, "--expect", "2"];

@@ -76,6 +76,9 @@ struct Member {
     shares_port: bool,
 }
 
+/// The nodes' default core counts: two shards and a Raft core; three and a Raft core; two, one of which also runs Raft.
+const MIXED_CORES: [usize; 3] = [3, 4, 2];
+
 /// A test cluster. Its nodes are identified by their index, starting at 0.
 pub struct Cluster {
     members: Vec<Member>,
@@ -89,7 +92,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Prepares `count` nodes that share a loopback interface, without starting them.
-    pub fn on_loopback(count: usize, cores: usize, args: &[&str]) -> Cluster {
+    pub fn on_loopback(count: usize, args: &[&str]) -> Cluster {
         let namespace = match Namespace::create() {
             Ok(namespace) => Some(Arc::new(namespace)),
             Err(error) => {
@@ -102,12 +105,12 @@ impl Cluster {
             None => super::free_port(),
         };
         let members = (0..count).map(|node| ("127.0.0.1".into(), port_of(node), namespace.clone()));
-        Cluster::from_members(members.collect(), None, cores, args)
+        Cluster::from_members(members.collect(), None, args)
     }
 
     /// Like [`Cluster::on_loopback`], but the nodes have the same port, on 127.0.0.1, 127.0.0.2 and so on.
-    pub fn on_loopback_addresses(count: usize, cores: usize, args: &[&str]) -> Cluster {
-        let mut cluster = Cluster::on_loopback(count, cores, args);
+    pub fn on_loopback_addresses(count: usize, args: &[&str]) -> Cluster {
+        let mut cluster = Cluster::on_loopback(count, args);
         let port = cluster.members[0].port;
         for (node, member) in cluster.members.iter_mut().enumerate() {
             member.host = format!("127.0.0.{}", node + 1);
@@ -116,21 +119,21 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster of three single-core nodes that share a loopback interface.
+    /// Starts a cluster of three nodes that share a loopback interface.
     pub fn start_three_nodes(args: &[&str]) -> Cluster {
-        let mut cluster = Cluster::on_loopback(3, 1, args);
+        let mut cluster = Cluster::on_loopback(3, args);
         cluster.bootstrap(3);
         cluster
     }
 
     /// Prepares `count` nodes on a network that can be partitioned. If the network cannot be created, reports the test
     /// as skipped and returns `None`.
-    pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
+    pub fn with_network(count: usize, args: &[&str]) -> Option<Cluster> {
         match Network::create(count) {
             Ok(network) => {
                 let member = |node| (host(node), FIRST_NODE_PORT, Some(network.namespace(node)));
                 let members = (0..count).map(member).collect();
-                Some(Cluster::from_members(members, Some(network), cores, args))
+                Some(Cluster::from_members(members, Some(network), args))
             }
             Err(error) => {
                 super::skip(&format!("cannot create a network namespace: {error}"));
@@ -142,7 +145,6 @@ impl Cluster {
     fn from_members(
         members: Vec<(String, u16, Option<Arc<Namespace>>)>,
         network: Option<Network>,
-        cores: usize,
         args: &[&str],
     ) -> Cluster {
         let root = tempfile::tempdir().expect("a directory");
@@ -153,7 +155,7 @@ impl Cluster {
             namespace,
             node: None,
             directory: root.path().join(format!("node{number}")),
-            cores,
+            cores: MIXED_CORES[number % MIXED_CORES.len()],
             shares_port: false,
         });
         Cluster {
@@ -167,9 +169,9 @@ impl Cluster {
         }
     }
 
-    /// Sets the core count of each node: node `i` gets `cores[i]`.
+    /// Sets the core count of each node: node `i` gets `cores[i]`, and a shorter list is repeated.
     pub fn with_cores(mut self, cores: &[usize]) -> Cluster {
-        for (member, cores) in self.members.iter_mut().zip(cores) {
+        for (member, cores) in self.members.iter_mut().zip(cores.iter().cycle()) {
             member.cores = *cores;
         }
         self

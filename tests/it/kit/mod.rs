@@ -48,14 +48,17 @@ use std::time::{Duration, Instant};
 /// The timeout for anything that a test waits for; long enough for a debug build on two busy CPUs.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The core counts that most tests run with: 1 (a single core does everything) and 5 (four shard cores plus a dedicated
+/// The cores of a single node, unless its test names a number: two shards and a Raft core.
+pub const SERVER_CORES: usize = 3;
+
+/// The core counts of the tests that run twice: 1 (a single core does everything) and 5 (four shard cores plus a dedicated
 /// Raft core).
 pub const CORE_COUNTS: [usize; 2] = [1, 5];
 
 /// Runs `test` once for each of [`CORE_COUNTS`], on a new server with that many cores.
 pub fn for_each_core_count(test: impl Fn(Server)) {
     for cores in CORE_COUNTS {
-        test(Server::start(cores, &[]));
+        test(Server::with_cores(cores, &[]));
     }
 }
 

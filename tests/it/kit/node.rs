@@ -76,10 +76,15 @@ fn segment_size_args(directory: &Path, args: &[&str]) -> &'static [&'static str]
 
 fn node_arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
     let segment_size = segment_size_args(directory, args);
-    let port = port.to_string();
+    let (port, cores) = (port.to_string(), super::SERVER_CORES.to_string());
+    let has_cores = args
+        .iter()
+        .any(|arg| matches!(*arg, "--cores" | "--core-list"));
+    let cores = ["--cores", &cores].into_iter().filter(|_| !has_cores);
     let directory = directory.to_str().expect("a directory in UTF-8");
     ["--port", &port, "--dir", directory]
         .into_iter()
+        .chain(cores)
         .chain(segment_size.iter().chain(args).copied())
         .map(String::from)
         .collect()

@@ -17,9 +17,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server with `cores` cores and extra `args`, and waits until it serves. Durability is `low` unless
-    /// `args` set it, because most tests do not depend on the disk.
-    pub fn start(cores: usize, args: &[&str]) -> Server {
+    /// Starts a server with extra `args`, and waits until it serves. Durability is `low` unless `args` set it, because
+    /// most tests do not depend on the disk.
+    pub fn start(args: &[&str]) -> Server {
+        Server::with_cores(super::SERVER_CORES, args)
+    }
+
+    /// Like [`Server::start`], with `cores` cores.
+    pub fn with_cores(cores: usize, args: &[&str]) -> Server {
         Server::create(cores, args, None)
     }
 

@@ -48,7 +48,7 @@ fn is_saving(client: &mut TestClient) -> bool {
 
 #[test]
 fn values_that_change_during_a_checkpoint_survive_a_crash() {
-    let mut server = Server::start(4, &["--durability", "low", "--checkpoint-slice-us", "50"]);
+    let mut server = Server::with_cores(4, &["--durability", "low", "--checkpoint-slice-us", "50"]);
     let mut client = server.client();
     assert!(!client.call(&fill_command(1, 4000)).is_error(""));
     assert_eq!(client.run("XGROUP CREATE stream group 0"), ok());
@@ -116,7 +116,7 @@ fn read_snapshot(server: &Server) -> usize {
 #[test]
 fn saving_and_exporting_a_large_value_evicts_nothing() {
     const MIB: u64 = 1 << 20;
-    let server = Server::start(1, &["--durability", "low"]);
+    let server = Server::start(&["--durability", "low"]);
     let mut client = server.client();
     let fill = "for i = 1, 60000 do redis.call('hset', KEYS[1], i, string.rep('v', 1000)) end";
     assert!(!client.call(&["EVAL", fill, "1", "large"]).is_error(""));

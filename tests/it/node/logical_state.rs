@@ -20,7 +20,7 @@ fn fill() -> Vec<String> {
 
 #[test]
 fn scripts_that_inspect_the_keyspace_write_the_same_on_any_number_of_shards() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 5]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 5]);
     cluster.bootstrap(3);
     let mut client = cluster.connect(cluster.follower());
     client.pipeline(&fill()).unwrap();
@@ -41,7 +41,7 @@ fn scripts_that_inspect_the_keyspace_write_the_same_on_any_number_of_shards() {
 
 #[test]
 fn a_scan_continues_on_any_node() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 5]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 5]);
     cluster.bootstrap(3);
     let mut clients = [0, 1, 2].map(|node| cluster.connect(node));
     clients[0].pipeline(&fill()).unwrap();
@@ -60,7 +60,7 @@ fn a_scan_continues_on_any_node() {
 
 #[test]
 fn a_script_replays_with_the_command_names_that_it_ran_with() {
-    let mut server = Server::start(3, &["--rename-command", "DBSIZE", "size"]);
+    let mut server = Server::with_cores(3, &["--rename-command", "DBSIZE", "size"]);
     let script = "redis.call('KEYS', 'none') redis.call('size') return redis.call('INCR', KEYS[1])";
     assert_eq!(
         server.client().call(&["EVAL", script, "1", "n"]),
@@ -76,7 +76,7 @@ fn a_script_replays_with_the_command_names_that_it_ran_with() {
 
 #[test]
 fn a_script_can_read_an_access_clock_but_not_write_after_it() {
-    let server = Server::start(3, &["--maxmemory-policy", "allkeys-lru"]);
+    let server = Server::with_cores(3, &["--maxmemory-policy", "allkeys-lru"]);
     let mut client = server.client();
     let read = "redis.call('OBJECT', 'IDLETIME', KEYS[1])";
     assert_eq!(client.run("SET key 1"), ok());
@@ -94,4 +94,29 @@ fn a_script_can_read_an_access_clock_but_not_write_after_it() {
     ]);
     assert!(refusal.is_error("ERR a script cannot write"), "{refusal:?}");
     assert_eq!(client.run("GET key"), bulk("1"));
+}
+
+/// Logged scripts replay by the scan order, so no release may change it.
+#[test]
+fn the_scan_order_is_fixed() {
+    let server = Server::start(&[]);
+    let (mut client, long) = (server.client(), "x".repeat(300));
+    assert_eq!(
+        client.run(&format!(
+            "MSET a 1 b 1 key:12 1 a-key-of-more-than-16-bytes 1 {long} 1"
+        )),
+        ok()
+    );
+    let cursors = [1, 2, 3, 4].map(|count| {
+        client.run(&format!(
+            "EVAL return(redis.call('SCAN',0,'COUNT',{count})[1]) 0"
+        ))
+    });
+    let expected = [
+        "1645711523741696",
+        "3820430086422528",
+        "4033950462099456",
+        "4439271100268544",
+    ];
+    assert_eq!(cursors, expected.map(bulk));
 }

@@ -82,7 +82,7 @@ fn allocating_commands_are_rejected_at_maxmemory() {
 
 #[test]
 fn a_new_maxmemory_applies_on_every_core_once_config_set_replies() {
-    let server = Server::start(5, &[]);
+    let server = Server::with_cores(5, &[]);
     let mut clients: Vec<TestClient> = (0..8).map(|_| server.client()).collect();
     for round in 0..300 {
         for (limit, expected) in [(1, error(OOM_ERROR)), (0, ok())] {
@@ -136,7 +136,7 @@ fn allkeys_lru_keeps_recently_read_keys() {
 
 #[test]
 fn a_volatile_policy_never_evicts_keys_without_a_ttl() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     write_keys(&mut client, 0, 5000, "");
     set_maxmemory_above_usage(&mut client, 3_000_000, "volatile-ttl");
@@ -153,7 +153,7 @@ fn a_volatile_policy_never_evicts_keys_without_a_ttl() {
 fn the_lowest_maxmemory_of_any_node_drives_eviction_and_replicas_stay_equal() {
     // Every write must succeed, so a late heartbeat must not cost the leader its quorum.
     let args = ["--cluster-election-ms", "2000"];
-    let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[1, 2, 1]);
+    let mut cluster = Cluster::on_loopback(3, &args).with_cores(&[1, 2, 1]);
     cluster.bootstrap(3);
     let follower = cluster.follower();
     let mut connection: Connection = cluster.connect(follower);
@@ -188,10 +188,9 @@ fn the_lowest_maxmemory_of_any_node_drives_eviction_and_replicas_stay_equal() {
 
 /// A key is either evicted or has its latest value, never an older one, even if leaders are killed during eviction.
 #[test]
-#[ignore = "takes long"]
 fn eviction_resurrects_no_old_value_after_a_crash() {
     const KEYS: usize = 24_000;
-    let mut cluster = Cluster::on_loopback(3, 1, &["--maxmemory", "24mb"]);
+    let mut cluster = Cluster::on_loopback(3, &["--maxmemory", "24mb"]);
     cluster.bootstrap(3);
     let policy = "CONFIG SET maxmemory-policy allkeys-random";
     assert_eq!(cluster.connect(0).run(policy), ok());

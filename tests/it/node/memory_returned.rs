@@ -24,7 +24,7 @@ fn peak_resident_bytes(server: &Server) -> u64 {
 #[test]
 fn maxmemory_clients_holds_during_a_burst_of_messages() {
     for cores in CORE_COUNTS {
-        let server = Server::start(cores, &["--maxmemory-clients", "20mb"]);
+        let server = Server::with_cores(cores, &["--maxmemory-clients", "20mb"]);
         let mut subscribers: Vec<_> = (0..100).map(|_| server.client()).collect();
         subscribers
             .iter_mut()
@@ -45,7 +45,7 @@ fn maxmemory_clients_holds_during_a_burst_of_messages() {
 
 #[test]
 fn a_client_with_no_evict_gets_a_reply_that_evicts_another() {
-    let server = Server::start(1, &["--maxmemory-clients", "10mb"]);
+    let server = Server::start(&["--maxmemory-clients", "10mb"]);
     let mut admin = server.client();
     assert_eq!(admin.run("CLIENT NO-EVICT on"), ok());
     let fill = "for i = 1, 40000 do redis.call('rpush', 'l', string.rep('x', 1000)) end";
@@ -62,9 +62,8 @@ fn a_client_with_no_evict_gets_a_reply_that_evicts_another() {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn side_structures_shrink_with_their_data() {
-    let server = Server::start(1, &["--activedefrag", "no"]);
+    let server = Server::start(&["--activedefrag", "no"]);
     let mut client = server.client();
     let empty = number(&mut client, "used_memory");
     let mut expect_released = |what: &str| {
@@ -111,17 +110,14 @@ fn side_structures_shrink_with_their_data() {
 
 #[test]
 fn holes_that_deleted_collections_leave_are_given_back_only_with_activedefrag() {
-    let server = Server::start(
-        1,
-        &[
-            "--enable-debug-command",
-            "yes",
-            "--activedefrag",
-            "no",
-            "--active-defrag-ignore-bytes",
-            "10mb",
-        ],
-    );
+    let server = Server::start(&[
+        "--enable-debug-command",
+        "yes",
+        "--activedefrag",
+        "no",
+        "--active-defrag-ignore-bytes",
+        "10mb",
+    ]);
     let mut client = server.client();
     let empty = client.rss_bytes();
     let fill =

@@ -51,7 +51,7 @@ fn expect_all_writes_rejected(connection: &mut Connection, key: &str) {
 fn min_durability_applies_to_every_write_path_on_every_node() {
     let args = ["--durability", "low", "--eventual-databases", "15"];
     let args = [&args[..], &LONG_ELECTION_TIMEOUT_ARGS].concat();
-    let mut cluster = Cluster::on_loopback(3, 1, &args).with_cores(&[3, 2, 1]);
+    let mut cluster = Cluster::on_loopback(3, &args).with_cores(&[3, 2, 1]);
     let (peers, ports) = (cluster.peers(3), [(); 3].map(|()| free_port()));
     for (node, port) in ports.iter().enumerate() {
         cluster.start(
@@ -88,7 +88,7 @@ fn min_durability_applies_to_every_write_path_on_every_node() {
 #[test]
 fn min_durability_applies_to_writes_forwarded_to_another_raft_group() {
     let args = [["--durability", "low"], LONG_ELECTION_TIMEOUT_ARGS].concat();
-    let mut cluster = Cluster::on_loopback(4, 1, &args);
+    let mut cluster = Cluster::on_loopback(4, &args);
     cluster.bootstrap(1);
     let first = cluster.address(0);
     for node in 1..4 {
@@ -154,7 +154,7 @@ fn min_durability_applies_to_writes_replicated_from_a_redis_primary() {
 
 #[test]
 fn min_durability_survives_a_restart() {
-    let mut server = Server::start(2, &["--durability", "low"]);
+    let mut server = Server::with_cores(2, &["--durability", "low"]);
     assert_eq!(server.client().run("CONFIG SET min-durability all"), ok());
     server.kill();
     server.launch();
@@ -171,7 +171,7 @@ fn min_durability_survives_a_restart() {
 /// unknown to it.
 #[test]
 fn min_durability_needs_cluster_version_3() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     let peers = cluster.peers(2);
     let args = ["--cluster-peers", &peers, "--min-durability", "all"];
     cluster.start(0, &args);

@@ -96,7 +96,7 @@ fn client_pause_all_ends_at_its_timeout() {
 
 #[test]
 fn expired_keys_are_not_removed_while_writes_are_paused() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     client.run("SET brief x PX 50");
     client.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE"));
@@ -132,7 +132,7 @@ fn an_invalid_shutdown_does_not_stop_the_server() {
 #[test]
 fn shutdown_saves_only_on_request() {
     for (words, saved) in [("SAVE NOW", true), ("NOSAVE FORCE", false), ("", false)] {
-        let mut server = Server::start(2, &["--core-list", ""]);
+        let mut server = Server::with_cores(2, &["--core-list", ""]);
         let mut client = server.client();
         client.run("SET k v");
         client.send(format!("SHUTDOWN {words}\r\n"));

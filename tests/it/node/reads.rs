@@ -70,7 +70,7 @@ fn only_reads_count_as_hits_and_misses() {
 
 #[test]
 fn a_glob_pattern_that_takes_too_long_to_match_is_rejected() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let (key, class) = ("a".repeat(200_000), "bcdefghij".repeat(2000));
     client.call(&["SADD", "s", &key]);
@@ -143,7 +143,7 @@ fn the_slow_log_records_every_slow_command() {
 
 #[test]
 fn an_unsupported_redis_command_is_not_reported_as_unknown() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let missing = error("ERR the command 'failover' is not supported by quorate");
     assert_eq!(client.run("FAILOVER"), missing);

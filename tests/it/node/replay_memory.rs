@@ -27,9 +27,8 @@ fn write_log(log_mb: usize, mut run: impl FnMut(&[&str])) {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn log_replay_uses_bounded_memory() {
-    let mut server = Server::start(1, &[]);
+    let mut server = Server::start(&[]);
     let mut client = server.client();
     write_log(LOG_MB, |command| {
         assert!(!client.call(command).is_error(""))

@@ -17,7 +17,7 @@ fn expect_same_data_after_restarts(server: &mut Server) {
 
 #[test]
 fn watch_of_an_absent_key_replays_alike_after_a_cross_shard_deletion_in_its_slot() {
-    let mut server = Server::start(4, &[]);
+    let mut server = Server::with_cores(4, &[]);
     let mut client = server.client();
     let deletions = [
         "BLPOP urgent % 1",
@@ -39,7 +39,7 @@ fn watch_of_an_absent_key_replays_alike_after_a_cross_shard_deletion_in_its_slot
 
 #[test]
 fn a_key_that_a_nested_command_names_twice_stays_in_the_checkpoint() {
-    let mut server = Server::start(5, &[]);
+    let mut server = Server::with_cores(5, &[]);
     let mut client = server.client();
     client.run("SETRANGE ballast 1000000 x");
     assert_eq!(client.run("MSET a 1 b 2 c 3 d 4 e 5 x 6"), ok());
@@ -85,7 +85,7 @@ fn corrupt_checkpoint(directory: &Path) {
 
 #[test]
 fn a_leader_replaces_a_corrupt_checkpoint_that_a_new_member_needs() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]).with_cores(&[4, 2]);
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[4, 2]);
     cluster.bootstrap(1);
     let mut client = cluster.connect(0);
     client.run("SETRANGE ballast 1000000 x");
@@ -102,7 +102,7 @@ fn a_leader_replaces_a_corrupt_checkpoint_that_a_new_member_needs() {
 
 #[test]
 fn a_checkpoint_on_a_corrupt_base_is_replaced_by_a_full_one_and_reported() {
-    let mut server = Server::start(4, &[]);
+    let mut server = Server::with_cores(4, &[]);
     let mut client = server.client();
     client.run("SETRANGE ballast 1000000 x");
     assert_eq!(client.run("SAVE"), ok());

@@ -69,14 +69,14 @@ fn expect_atomic_multi_key_writes(mut writer: Connection, readers: impl Fn() -> 
 
 #[test]
 fn cross_shard_writes_are_atomic() {
-    let server = Server::start(5, &[]);
+    let server = Server::with_cores(5, &[]);
     let connect = || Connection::open(server.port(), TEST_TIMEOUT).expect("a connection");
     expect_atomic_multi_key_writes(connect(), connect);
 }
 
 #[test]
 fn cross_shard_writes_are_atomic_on_a_follower() {
-    let mut cluster = Cluster::on_loopback(3, 4, &["--durability", "low"]);
+    let mut cluster = Cluster::on_loopback(3, &["--durability", "low"]).with_cores(&[4]);
     cluster.bootstrap(3);
     let follower = cluster.follower();
     expect_atomic_multi_key_writes(cluster.connect(follower), || cluster.connect(follower));
@@ -123,7 +123,7 @@ fn a_cross_shard_command_appears_once_in_the_slow_log_and_command_stats() {
 
 #[test]
 fn a_large_mget_keeps_its_order_after_the_shard_count_changes() {
-    let mut server = Server::start(5, &[]);
+    let mut server = Server::with_cores(5, &[]);
     let keys: Vec<String> = (0..20_000).map(|index| format!("key:{index}")).collect();
     let pairs = keys.iter().flat_map(|key| [key.as_str(); 2]);
     assert_eq!(
@@ -177,7 +177,7 @@ fn a_cross_shard_transaction_serves_blocked_clients_before_it_replies() {
 
 #[test]
 fn keyspace_notifications_of_a_multi_key_command_follow_its_key_order() {
-    let server = Server::start(5, &["--notify-keyspace-events", "E$"]);
+    let server = Server::with_cores(5, &["--notify-keyspace-events", "E$"]);
     let (mut listener, mut client) = (server.client(), server.client());
     listener.run("SUBSCRIBE __keyevent@0__:set");
     for _ in 0..20 {
@@ -193,7 +193,7 @@ fn keyspace_notifications_of_a_multi_key_command_follow_its_key_order() {
 #[test]
 fn a_single_slot_script_blocks_only_its_own_shard() {
     const SCRIPT: &str = "while ARGV[1] do end return redis.call('incr', KEYS[1])";
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     // Enough connections that some are on a core that the script does not occupy.
     let mut clients: Vec<_> = (0..24).map(|_| server.client()).collect();
     for client in &mut clients {
@@ -218,7 +218,7 @@ fn a_single_slot_script_blocks_only_its_own_shard() {
 
 #[test]
 fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let mut client = server.client();
     for round in 0..50 {
         let script = format!("return {round}");
@@ -238,7 +238,7 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
 #[test]
 fn cross_shard_writes_send_inter_core_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;
-    let server = Server::start(4, &[]);
+    let server = Server::with_cores(4, &[]);
     let mut client = server.client();
     let pairs = KEYS.iter().flat_map(|key| [*key, "v"]);
     let mset: Vec<_> = std::iter::once("MSET").chain(pairs).collect();
@@ -261,7 +261,7 @@ fn cross_shard_writes_send_inter_core_messages_per_batch_not_per_command() {
 /// which could starve the checkpoint.
 #[test]
 fn a_checkpoint_completes_under_a_stream_of_commands_that_need_all_shards() {
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let mut client = server.client();
     for index in 0..200 {
         let set = client.call(&["SETRANGE", &format!("key:{index}"), "30000", "x"]);
@@ -285,7 +285,7 @@ fn a_checkpoint_completes_under_a_stream_of_commands_that_need_all_shards() {
 fn eviction_keeps_up_with_scripts_that_need_all_shards() {
     const SCRIPT: &str = "return redis.call('setrange', ARGV[1], 2000, 'x')";
     let limit = ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"];
-    let server = Server::start(4, &limit);
+    let server = Server::with_cores(4, &limit);
     let (mut client, mut load) = (server.client(), server.client());
     let batch = |round: usize| -> Vec<u8> {
         let keys = (0..100).map(|index| format!("key:{round}:{index}"));

@@ -9,7 +9,7 @@ use crate::kit::{Cluster, Connection, LinkFaults, Server, TEST_TIMEOUT, Value, b
 
 #[test]
 fn a_popped_job_exists_although_its_shard_is_busy() {
-    let server = Server::start(5, &[]);
+    let server = Server::with_cores(5, &[]);
     let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     let (mut producer, mut workers) = (connect(), [(); 5].map(|()| connect()));
     let members = String::from_iter((0..2000).map(|number| format!(" {number} {number}")));
@@ -34,7 +34,8 @@ fn a_popped_job_exists_although_its_shard_is_busy() {
 #[test]
 fn a_key_that_was_read_as_expired_is_not_renewed() {
     const DELAY_MS: u64 = 30;
-    let Some(mut cluster) = Cluster::with_network(3, 3, &[]) else {
+    let Some(mut cluster) = Cluster::with_network(3, &[]).map(|cluster| cluster.with_cores(&[3]))
+    else {
         return;
     };
     cluster.bootstrap(3);

@@ -36,7 +36,7 @@ fn a_cluster_exports_every_metric_that_the_alert_rules_use() {
     let backups = tempfile::tempdir().unwrap();
     let folder = backups.path().to_str().unwrap();
     let args = ["--backup-dir", folder, "--archive-dir", folder];
-    let mut cluster = Cluster::on_loopback(3, 1, &args);
+    let mut cluster = Cluster::on_loopback(3, &args);
     let (peers, ports) = (cluster.peers(3), [(); 3].map(|()| free_port()));
     for (node, port) in ports.iter().enumerate() {
         cluster.start(

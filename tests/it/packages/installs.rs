@@ -69,7 +69,7 @@ impl BuildDir {
             self.join(root).join("bin/quorate"),
             self.join(root).join("data"),
         );
-        let args = ["--cores", "1", "--maxmemory", "20mb"];
+        let args = ["--maxmemory", "20mb"];
         let mut node = Node::start_with_command_hook(&binary, &data, &args, |_| {});
         let mut connection = node.connect();
         assert_eq!(connection.run("SET greeting hello"), ok());

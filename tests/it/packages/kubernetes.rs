@@ -99,7 +99,7 @@ fn query_eventually_consistent_db(cluster: &Cluster, node: usize, line: &str) ->
 #[test]
 fn a_rolling_update_from_an_earlier_manifest_works_and_pods_serve_without_a_quorum() {
     let manifest = Manifest::read();
-    let cluster = Cluster::with_network(3, 1, &["--eventual-databases", "15"]);
+    let cluster = Cluster::with_network(3, &["--eventual-databases", "15"]);
     let Some(mut cluster) = cluster.filter(|_| can_create_namespaces()) else {
         return;
     };
@@ -178,7 +178,7 @@ fn clients_peers_and_http_are_served_over_both_ip_versions() {
         return skip("this machine has no IPv6");
     }
     let manifest = Manifest::read();
-    let mut cluster = Cluster::on_loopback(2, 1, &manifest.bind_args());
+    let mut cluster = Cluster::on_loopback(2, &manifest.bind_args());
     let port = |cluster: &Cluster, node| cluster.address(node).rsplit(':').next().unwrap().parse();
     let ports: [u16; 2] = [0, 1].map(|node| port(&cluster, node).unwrap());
     let addresses = ports.map(|port| format!("[::1]:{port}"));

@@ -51,7 +51,6 @@ fn can_create_namespaces() -> bool {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn the_debian_package_installs_and_its_systemd_unit_starts_a_working_server() {
     if !can_create_namespaces() {
         return;

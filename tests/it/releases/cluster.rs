@@ -20,7 +20,7 @@ pub struct FixtureCluster {
 
 impl FixtureCluster {
     pub fn unpack(release: &str, name: &str) -> Option<FixtureCluster> {
-        let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[2, 1, 1, 3]);
+        let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[2, 1, 1, 3]);
         // `Cluster` assigns this port only inside a private network namespace.
         if !cluster.address(0).ends_with(":7001") {
             skip("the fixture's addresses need a network namespace");

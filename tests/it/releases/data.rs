@@ -78,7 +78,7 @@ fn an_embedded_nodes_directory_from_an_earlier_release_loads() {
 
 #[test]
 fn dump_payloads_from_each_release_are_restored() {
-    let mut server = Server::start(3, &[]);
+    let mut server = Server::with_cores(3, &[]);
     for release in RELEASES {
         let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         Fixture::unpack(release, "dumps").verify(&mut client);
@@ -92,7 +92,7 @@ fn dump_payloads_from_each_release_are_restored() {
 #[test]
 fn a_legacy_dump_payload_is_accepted_by_each_form_of_restore_unless_corrupt() {
     let payload = b"\x00\x01\x00\x00\x00v\x01Q\x1c\x90^\x96";
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let mut client = server.client();
     let request = |words: &str, payload: &[u8]| -> Vec<Vec<u8>> {
         words

@@ -43,7 +43,7 @@ fn expect_released_items_exist(kind: &str, mut exists: impl FnMut(&str) -> bool)
 
 #[test]
 fn every_released_command_exists_and_accepts_its_released_arity() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     expect_released_items_exist("command", |item| {
         let (name, arity) = item.split_once(' ').unwrap();
@@ -60,7 +60,7 @@ fn every_released_command_exists_and_accepts_its_released_arity() {
 
 #[test]
 fn every_released_setting_still_exists() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     expect_released_items_exist("setting", |name| {
         client.call(&["CONFIG", "GET", name]).elements().len() == 2

@@ -72,7 +72,7 @@ fn a_client_over_a_buffer_limit_is_disconnected() {
         ),
         ("maxmemory-clients", "evicted_clients"),
     ] {
-        let server = Server::start(1, &[&format!("--{limit}"), "8mb"]);
+        let server = Server::start(&[&format!("--{limit}"), "8mb"]);
         let mut client = server.client();
         assert_eq!(client.call(&["SET", "k", &"x".repeat(MB)]), ok());
         let mut greedy = server.client();
@@ -135,7 +135,8 @@ fn a_client_disconnected_while_sending_receives_the_error() {
 /// error. The number of lingering sockets is limited.
 #[test]
 fn the_number_of_sockets_lingering_after_protocol_errors_is_bounded() {
-    let server = Server::start(1, &[]);
+    // The bound is per core.
+    let server = Server::with_cores(1, &[]);
     let descriptors = || {
         let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid()));
         open.expect("the server's descriptors").count()
@@ -155,9 +156,15 @@ fn the_number_of_sockets_lingering_after_protocol_errors_is_bounded() {
 /// The error arrives even if the client has sent a request that the server never reads.
 #[test]
 fn a_client_rejected_by_maxclients_receives_the_error() {
-    let server = Server::start(1, &["--maxclients", "1"]);
-    let mut client = server.client();
-    assert_eq!(client.run("PING"), Value::Simple("PONG".into()));
+    let server = Server::start(&["--maxclients", "1"]);
+    // Another core may still count the connection with which the kit has waited for the server.
+    let mut admitted = None;
+    eventually("a client to be admitted", || {
+        let client = admitted.insert(server.client());
+        client.try_send(command(&["PING"]))
+            && client.try_reply() == Some(Value::Simple("PONG".into()))
+    });
+    let mut client = admitted.unwrap();
     for _ in 0..50 {
         let mut refused = server.client();
         refused.try_send(command(&["SET", "k", &"x".repeat(100_000)]));

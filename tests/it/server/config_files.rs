@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use crate::kit::{
-    Certificates, Cluster, Server, TlsConnection, Value, bulk, eventually, format_reply, free_port,
-    ok, run_to_exit,
+    Certificates, Cluster, SERVER_CORES, Server, TlsConnection, Value, bulk, eventually,
+    format_reply, free_port, ok, run_to_exit,
 };
 
 /// Lines from the stock and rewritten config files of Redis 8.8 and Valkey 9.1.
@@ -38,7 +38,7 @@ user app on nopass sanitize-payload ~a %RW~* resetchannels alldbs -@all +get -@a
 fn redis_and_valkey_config_files_load_before_and_after_config_rewrite() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, STOCK_CONFIG).unwrap();
-    let mut server = Server::start_with_config(file.path(), 1);
+    let mut server = Server::start_with_config(file.path(), SERVER_CORES);
     assert!(server.output().contains("redisbloom.so has no effect"));
     let mut client = server.client();
     let rules: [&[u8]; 6] = [b"ACL", b"SETUSER", b"\xff\"", b"on", b"alldbs", b"~\xfe'"];
@@ -47,7 +47,7 @@ fn redis_and_valkey_config_files_load_before_and_after_config_rewrite() {
     assert_eq!(users.elements().len(), 3);
     assert_eq!(client.run("CONFIG REWRITE"), ok());
     server.kill();
-    let server = Server::start_with_config(file.path(), 1);
+    let server = Server::start_with_config(file.path(), SERVER_CORES);
     assert_eq!(server.client().run("ACL LIST"), users);
 }
 
@@ -60,7 +60,7 @@ fn an_acl_file_of_valkey_loads_unless_it_restricts_databases() {
         "user default on nopass sanitize-payload ~* &* alldbs +@all\n",
     )
     .unwrap();
-    let server = Server::start(1, &["--aclfile", &path]);
+    let server = Server::start(&["--aclfile", &path]);
     fs::write(&path, "user app on nopass ~* db=1,2 +@all\n").unwrap();
     let message =
         "users.acl:1: Error in applying operation 'db=1,2': Restricting a user to some databases";
@@ -120,7 +120,7 @@ fn unixsocketgroup_sets_the_group_or_fails_startup() {
         "{}",
         exit.output
     );
-    let _server = Server::start(1, &args(group));
+    let _server = Server::start(&args(group));
     let owner = fs::metadata(&path).unwrap().gid().to_string();
     assert_eq!(entry.split(':').nth(2), Some(&*owner));
 }
@@ -128,7 +128,7 @@ fn unixsocketgroup_sets_the_group_or_fails_startup() {
 #[test]
 fn the_debug_command_can_be_disabled() {
     for (value, is_allowed) in [("no", false), ("local", true)] {
-        let server = Server::start(1, &["--enable-debug-command", value]);
+        let server = Server::start(&["--enable-debug-command", value]);
         let mut client = server.client();
         let reply = client.run("DEBUG SLEEP 0");
         assert_eq!(reply == ok(), is_allowed, "{reply:?}");
@@ -143,7 +143,7 @@ fn the_debug_command_can_be_disabled() {
 
 #[test]
 fn slow_log_entries_are_truncated_as_configured() {
-    let server = Server::start(1, &["--slowlog-log-slower-than", "0"]);
+    let server = Server::start(&["--slowlog-log-slower-than", "0"]);
     let mut client = server.client();
     let limits = "CONFIG SET slowlog-entry-max-argc 3 slowlog-entry-max-string-len 4";
     assert_eq!(client.run(limits), ok());
@@ -156,7 +156,7 @@ fn slow_log_entries_are_truncated_as_configured() {
 
 #[test]
 fn ports_and_database_count_cannot_be_changed_and_client_buffers_have_default_limits() {
-    let server = Server::start(1, &["--databases", "32"]);
+    let server = Server::start(&["--databases", "32"]);
     let mut client = server.client();
     for name in ["port", "tls-port"] {
         let reply = client.run(&format!("CONFIG SET {name} {}", free_port()));
@@ -179,7 +179,7 @@ fn ports_and_database_count_cannot_be_changed_and_client_buffers_have_default_li
 
 #[test]
 fn a_transaction_rejects_auth_and_applies_config_set_after_its_key_commands() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     client.send("MULTI\r\nAUTH default x\r\nEXEC\r\n");
     let replies = client.replies(3);
@@ -198,7 +198,7 @@ fn a_transaction_rejects_auth_and_applies_config_set_after_its_key_commands() {
 fn the_sentinel_command_reports_the_non_tls_port_even_to_a_tls_client() {
     let (certificates, port) = (Certificates::new(), free_port());
     let args = certificates.server_args(port);
-    let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
+    let server = Server::start(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let mut tls_client = TlsConnection::connect(&certificates.client_config(), port);
     let head = tls_client.run("SENTINEL get-master-addr-by-name mymaster");
     assert_eq!(head.as_deref(), Some("*2"));
@@ -209,7 +209,7 @@ fn the_sentinel_command_reports_the_non_tls_port_even_to_a_tls_client() {
 #[test]
 fn cluster_wide_settings_reach_all_nodes_and_redirects_name_the_non_tls_port() {
     let certificates = Certificates::new();
-    let mut cluster = Cluster::on_loopback(2, 1, &["--cluster-election-ms", "1000"]);
+    let mut cluster = Cluster::on_loopback(2, &["--cluster-election-ms", "1000"]);
     let peers = cluster.peers(2);
     for node in 0..2 {
         let tls = certificates.server_args(free_port());

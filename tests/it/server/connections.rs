@@ -162,7 +162,7 @@ fn a_client_that_never_reads_is_closed_at_its_output_buffer_limit() {
 
 #[test]
 fn a_client_that_never_reads_has_bounded_buffers() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let value = vec![b'v'; 1 << 20];
     client.call(&[&b"SET"[..], b"large", &value]);

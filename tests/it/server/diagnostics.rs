@@ -223,17 +223,14 @@ fn info_counts_refusals_errors_and_ttls() {
 
 #[test]
 fn restore_and_no_touch_set_and_keep_the_access_frequency() {
-    let server = Server::start(
-        1,
-        &[
-            "--maxmemory-policy",
-            "allkeys-lfu",
-            "--lfu-log-factor",
-            "0",
-            "--lfu-decay-time",
-            "0",
-        ],
-    );
+    let server = Server::start(&[
+        "--maxmemory-policy",
+        "allkeys-lfu",
+        "--lfu-log-factor",
+        "0",
+        "--lfu-decay-time",
+        "0",
+    ]);
     let mut client = server.client();
     client.run("SET a 1");
     let dump = client.run("DUMP a");

@@ -75,7 +75,7 @@ fn large_writes_survive_a_sigkill() {
     const COUNT: usize = 240;
     let bytes = |number: usize| 300_000 + number;
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &["--durability", "medium"]);
+        let mut server = Server::with_cores(cores, &["--durability", "medium"]);
         let (mut client, pattern) = (server.client(), patterned_value(0, bytes(2 * COUNT)));
         let value = |number: usize| &pattern[number..][..bytes(number)];
         for number in 0..COUNT {

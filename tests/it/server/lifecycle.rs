@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::kit::{
-    CORE_COUNTS, Server, TestClient, Value, bulk, command, eventually, integer, ok, program,
+    CORE_COUNTS, SERVER_CORES, Server, TestClient, Value, bulk, command, eventually, integer, ok,
+    program,
 };
 
 fn populate(server: &Server) {
@@ -54,7 +55,7 @@ fn dataset_digest(server: &Server) -> Value {
 #[test]
 fn data_survives_a_shutdown_by_sigterm_or_sigint() {
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         populate(&server);
         let before = dataset_digest(&server);
         for signal in [libc::SIGTERM, libc::SIGINT] {
@@ -77,7 +78,7 @@ fn data_survives_a_shutdown_by_sigterm_or_sigint() {
 fn data_survives_the_shutdown_command() {
     for cores in CORE_COUNTS {
         for word in ["SHUTDOWN", "SHUTDOWN NOSAVE", "SHUTDOWN SAVE"] {
-            let mut server = Server::start(cores, &[]);
+            let mut server = Server::with_cores(cores, &[]);
             populate(&server);
             let before = dataset_digest(&server);
             let mut client = server.client();
@@ -97,7 +98,7 @@ fn writer_key(writer: usize) -> String {
 #[test]
 fn a_shutdown_under_load_keeps_acknowledged_writes() {
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         let port = server.port();
         let acknowledged: [AtomicU32; 4] = Default::default();
         std::thread::scope(|scope| {
@@ -134,7 +135,7 @@ fn a_shutdown_under_load_keeps_acknowledged_writes() {
 #[test]
 fn idle_and_stalled_clients_do_not_delay_a_shutdown() {
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         let mut idle: Vec<_> = (0..20).map(|_| server.client()).collect();
         for (number, client) in idle.iter_mut().enumerate() {
             if number % 2 == 0 {
@@ -159,7 +160,7 @@ fn idle_and_stalled_clients_do_not_delay_a_shutdown() {
 #[test]
 fn data_survives_a_restart_from_a_checkpoint() {
     for cores in CORE_COUNTS {
-        let mut server = Server::start(
+        let mut server = Server::with_cores(
             cores,
             &["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"],
         );
@@ -193,7 +194,7 @@ fn data_survives_a_restart_with_both_log_backends() {
     for backend in ["segment", "fjall"] {
         for durability in ["low", "medium", "high", "all"] {
             let mut server =
-                Server::start(2, &["--log-backend", backend, "--durability", durability]);
+                Server::with_cores(2, &["--log-backend", backend, "--durability", durability]);
             populate(&server);
             let before = dataset_digest(&server);
             server.stop(libc::SIGTERM);
@@ -205,7 +206,7 @@ fn data_survives_a_restart_with_both_log_backends() {
 
 #[test]
 fn data_survives_restarts_with_different_core_counts() {
-    let mut server = Server::start(1, &[]);
+    let mut server = Server::start(&[]);
     populate(&server);
     let before = dataset_digest(&server);
     for cores in [4, 3, 8, 1] {
@@ -245,7 +246,7 @@ fn a_configuration_file_is_read() {
     )
     .unwrap();
     // The file is the first argument, as in Redis.
-    let server = Server::start_with_config(&path, 1);
+    let server = Server::start_with_config(&path, SERVER_CORES);
     let mut client = server.client();
     assert_eq!(
         client.run("CONFIG GET maxclients"),

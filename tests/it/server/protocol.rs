@@ -83,14 +83,14 @@ fn values_from_0_to_64_mb_round_trip() {
 #[test]
 #[ignore = "long: moves two gigabytes"]
 fn a_512_mb_value_round_trips() {
-    let mut server = Server::start(4, &["--durability", "high"]);
+    let mut server = Server::with_cores(4, &["--durability", "high"]);
     round_trip_values(&server, &[512 << 20]);
     server.stop(libc::SIGTERM);
 }
 
 #[test]
 fn an_argument_above_512_mb_is_refused() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     client.send(b"*2\r\n$4\r\nECHO\r\n$536870913\r\n");
     assert_eq!(
@@ -317,7 +317,7 @@ fn inline_and_multibulk_commands_can_be_mixed_in_one_pipeline() {
 #[test]
 fn random_bytes_do_not_crash_the_server() {
     use rand::{Rng, RngExt, SeedableRng};
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     for seed in 0..200 {
         let mut random = rand::rngs::StdRng::seed_from_u64(seed);
         let mut bytes = vec![0; random.random_range(1..3000)];

@@ -15,7 +15,7 @@ fn metric(client: &mut Connection, part: &str, kind: &str) -> f64 {
 
 #[test]
 fn request_latency_includes_the_wait_for_the_quorum_and_excludes_blocking_commands() {
-    let mut cluster = Cluster::on_loopback(2, 3, &["--no-quorum-timeout", "30000"]);
+    let mut cluster = Cluster::on_loopback(2, &["--no-quorum-timeout", "30000"]).with_cores(&[3]);
     cluster.bootstrap(2);
     let mut client = cluster.connect(1);
     assert_eq!(client.run("CONFIG RESETSTAT"), ok());

@@ -147,7 +147,7 @@ fn info_counts_hits_and_misses() {
 
 #[test]
 fn command_count_list_info_and_docs_are_consistent() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let count = client.run("COMMAND COUNT").int();
     assert_eq!(client.run("COMMAND").elements().len() as i64, count);
@@ -309,7 +309,7 @@ fn config_set_of_an_encoding_limit_is_ordered_with_writes_and_seen_by_all_client
 fn replicated_settings_survive_a_restart_but_the_command_line_overrides_them_on_a_standalone_node()
 {
     for cores in crate::kit::CORE_COUNTS {
-        let mut server = Server::start(cores, &["--hash-max-listpack-entries", "4"]);
+        let mut server = Server::with_cores(cores, &["--hash-max-listpack-entries", "4"]);
         let setting = |server: &Server, name: &str| {
             let reply = server.client().run(&format!("CONFIG GET {name}"));
             reply.elements()[1].text().to_string()
@@ -361,7 +361,7 @@ fn databases_are_isolated() {
 
 #[test]
 fn debug_sleep_delays_its_reply() {
-    let server = Server::start(5, &[]);
+    let server = Server::with_cores(5, &[]);
     let mut sleeper = server.client();
     let started = Instant::now();
     sleeper.send(command(&["DEBUG", "SLEEP", "0.3"]));
@@ -371,7 +371,7 @@ fn debug_sleep_delays_its_reply() {
 
 #[test]
 fn concurrent_config_sets_leave_all_cores_with_one_value() {
-    let server = Server::start(4, &[]);
+    let server = Server::with_cores(4, &[]);
     let mut clients: Vec<_> = (0..16).map(|_| server.client()).collect();
     for _ in 0..200 {
         for (number, client) in clients.iter_mut().enumerate() {
@@ -391,7 +391,7 @@ fn concurrent_config_sets_leave_all_cores_with_one_value() {
 
 #[test]
 fn a_relative_aclfile_is_found_in_dir_and_a_value_is_not_taken_for_an_option() {
-    let mut server = Server::start(1, &[]);
+    let mut server = Server::start(&[]);
     let users = "user default on nopass ~* &* +@all\ruser writer on >word %W~* +@all\r";
     std::fs::write(server.directory().join("data/relative-users.acl"), users).unwrap();
     server.stop(libc::SIGTERM);

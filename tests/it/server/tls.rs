@@ -19,7 +19,7 @@ fn start_tls_server(
     let mut args = certificates.server_args(port);
     args.extend(extra_args.iter().map(ToString::to_string));
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    (Server::start(cores, &args), port)
+    (Server::with_cores(cores, &args), port)
 }
 
 #[test]

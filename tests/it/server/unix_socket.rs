@@ -38,7 +38,8 @@ fn clients_connect_over_the_unix_socket() {
     // A stale socket file from an earlier server is replaced.
     drop(UnixListener::bind(&path).expect("a socket"));
     for cores in CORE_COUNTS {
-        let mut server = Server::start(cores, &["--unixsocket", &path, "--unixsocketperm", "700"]);
+        let mut server =
+            Server::with_cores(cores, &["--unixsocket", &path, "--unixsocketperm", "700"]);
         let found = fs::metadata(&path).expect("the socket is there");
         assert_eq!(found.permissions().mode() & 0o777, 0o700);
         let mut all: Vec<UnixClient> = (0..8).map(|_| UnixClient::connect(&path)).collect();

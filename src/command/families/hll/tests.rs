@@ -34,7 +34,6 @@ fn random_update(rng: &mut Rng) -> RegisterUpdate {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn sparse_and_dense_encodings_match_a_plain_register_array_under_random_updates() {
     let mut became_dense = 0;
     for seed in 0..12 {

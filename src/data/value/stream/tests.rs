@@ -324,7 +324,6 @@ fn consumer_group_matches_a_map_model() {
 
 /// For comparison, Redis needs about 170 bytes per pending entry.
 #[test]
-#[ignore = "takes long"]
 fn a_pending_entry_takes_under_60_bytes() {
     let mut stream = job_event_stream(200_000);
     stream.put_group(b"g", ConsumerGroup::new(StreamId::MIN, Some(0)));

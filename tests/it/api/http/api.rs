@@ -137,7 +137,7 @@ fn conditional_puts_lose_no_concurrent_updates() {
 fn the_command_route_runs_commands_pipelines_and_transactions() {
     for cores in CORE_COUNTS {
         let port = crate::kit::free_port();
-        let server = crate::kit::Server::start(cores, &["--http-port", &port.to_string()]);
+        let server = crate::kit::Server::with_cores(cores, &["--http-port", &port.to_string()]);
         let client = super::HttpClient::on_port(port);
         let post = |path: &str, body: &str| {
             let response = client.post_command(path, body);

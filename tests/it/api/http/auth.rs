@@ -250,7 +250,7 @@ fn https_needs_no_client_certificate() {
         "--tls-key-file",
         &key,
     ];
-    let _server = Server::start(1, &args);
+    let _server = Server::start(&args);
     let mut tls = TlsConnection::connect(&certificates.client_config(), port);
     let request =
         format!("GET /v1/keys HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n");

@@ -29,7 +29,7 @@ fn a_standalone_node_is_ready() {
 
 #[test]
 fn probes_report_leadership_and_quorum_loss() {
-    let mut cluster = Cluster::on_loopback(3, 1, &["--follower-mode", "redirect"]);
+    let mut cluster = Cluster::on_loopback(3, &["--follower-mode", "redirect"]);
     let peers = cluster.peers(3);
     let ports = [17_101, 17_102, 17_103];
     for (node, port) in ports.iter().enumerate() {

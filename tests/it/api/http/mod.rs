@@ -26,7 +26,7 @@ pub fn start_http_server(args: &[&str]) -> (Server, HttpClient) {
     let text = port.to_string();
     let mut all = vec!["--http-port", &text];
     all.extend(args);
-    (Server::start(1, &all), HttpClient::on_port(port))
+    (Server::start(&all), HttpClient::on_port(port))
 }
 
 /// An HTTP client that opens a new connection for each request.

@@ -50,7 +50,7 @@ fn setuser_and_deluser_apply_on_every_node() {
 
 #[test]
 fn requirepass_is_enforced_throughout_bootstrap() {
-    let mut cluster = Cluster::on_loopback(4, 1, &["--requirepass", "foo"]);
+    let mut cluster = Cluster::on_loopback(4, &["--requirepass", "foo"]);
     let peers = cluster.peers(3);
     for node in 0..3 {
         cluster.start(node, &["--cluster-peers", &peers, "--expect", "3"]);
@@ -78,7 +78,7 @@ fn requirepass_is_enforced_throughout_bootstrap() {
 
 #[test]
 fn a_node_that_has_not_joined_rejects_commands_with_loading() {
-    let mut cluster = Cluster::on_loopback(2, 1, &["--requirepass", "foo"]);
+    let mut cluster = Cluster::on_loopback(2, &["--requirepass", "foo"]);
     let unreachable = cluster.address(1);
     cluster.start(0, &["--join", &unreachable]);
     let mut connection = cluster.connect(0);

@@ -76,7 +76,7 @@ fn write_overtakes_delayed_auth_error(server: &Server, client: &mut TestClient) 
 
 #[test]
 fn acl_log_records_reason_context_and_object_of_denials() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     client.run("ACL SETUSER alice on nopass ~a -@all +get +eval +multi +exec &c +publish");
     let mut alice = server.client();
@@ -167,7 +167,7 @@ fn deluser_or_a_revoked_channel_disconnects_the_client() {
 
 #[test]
 fn large_requests_are_rejected_before_authentication() {
-    let server = Server::start(1, &["--requirepass", "s3cret"]);
+    let server = Server::start(&["--requirepass", "s3cret"]);
     for (request, message) in [
         ("*11\r\n$4\r\nAUTH\r\n", "unauthenticated multibulk length"),
         (
@@ -191,7 +191,7 @@ fn large_requests_are_rejected_before_authentication() {
 
 #[test]
 fn broadcast_tracking_requires_read_access_to_its_prefixes() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     client.run("ACL SETUSER alice on nopass ~a:* +@all");
     let mut alice = server.client();

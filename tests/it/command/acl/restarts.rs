@@ -1,5 +1,7 @@
 //! A member that restarts without its peers still rejects revoked credentials.
 
+use quorate::catalog::version::NEWEST;
+
 use crate::kit::{Cluster, Connection, TEST_TIMEOUT, Value, bulk, eventually, integer, ok};
 
 fn await_connection(cluster: &Cluster, node: usize) -> Connection {
@@ -17,7 +19,7 @@ fn log_in(cluster: &Cluster, node: usize, password: &str) -> Connection {
 
 #[test]
 fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[3, 1, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[3, 1, 1]);
     cluster.bootstrap(3);
     let mut admin = cluster.connect(0);
     for request in [
@@ -78,7 +80,7 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
 
 #[test]
 fn a_restarted_member_with_a_password_never_replies_with_the_protected_mode_error() {
-    let Some(mut cluster) = Cluster::with_network(2, 1, &[]) else {
+    let Some(mut cluster) = Cluster::with_network(2, &[]) else {
         return;
     };
     cluster.bootstrap(2);
@@ -113,7 +115,7 @@ fn a_restarted_member_with_a_password_never_replies_with_the_protected_mode_erro
 /// the upgrade.
 #[test]
 fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     let peers = cluster.peers(2);
     cluster.start(0, &["--cluster-peers", &peers]);
     cluster.start_with_env_var(
@@ -131,7 +133,10 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     cluster.start(1, &[]);
     let file = cluster.directory(0).join("version");
     let stored = || std::fs::read_to_string(&file).unwrap();
-    eventually("cluster version 3 to be stored", || stored() == "3\n");
+    let newest = format!("{NEWEST}\n");
+    eventually("the newest cluster version to be stored", || {
+        stored() == newest
+    });
     assert_eq!(admin.run("CONFIG SET requirepass new"), ok());
     cluster.kill(1);
     for _ in 0..2 {
@@ -139,5 +144,5 @@ fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
         cluster.start(0, &[]);
         log_in(&cluster, 0, "new");
     }
-    assert_eq!(stored(), "3\n");
+    assert_eq!(stored(), newest);
 }

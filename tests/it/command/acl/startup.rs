@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::kit::{
-    Server, TestClient, Value, bulk, error, format_reply, free_port, ok, run_to_exit,
+    SERVER_CORES, Server, TestClient, Value, bulk, error, format_reply, free_port, ok, run_to_exit,
 };
 
 fn acl_list(client: &mut TestClient) -> String {
@@ -16,7 +16,7 @@ const FOO_SHA256: &str = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e
 
 #[test]
 fn users_survive_a_restart_without_user_options() {
-    let mut server = Server::start(1, &[]);
+    let mut server = Server::start(&[]);
     server.client().run("ACL SETUSER alice on >foo +@all ~*");
     let before = acl_list(&mut server.client());
     server.stop(libc::SIGTERM);
@@ -33,7 +33,7 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
     let alice =
         format!("user alice on sanitize-payload #{FOO_SHA256} ~a:* resetchannels -@all +get");
     fs::write(&file, "\nuser alice on >foo ~a:* +get\n").expect("a file");
-    let mut server = Server::start(1, &["--aclfile", path]);
+    let mut server = Server::start(&["--aclfile", path]);
     let default = "user default on nopass sanitize-payload ~* &* +@all";
     let mut client = server.client();
     assert_eq!(acl_list(&mut client), format!("{alice}\n{default}"));
@@ -85,7 +85,7 @@ fn config_file_users_are_loaded_and_rewritten() {
         "durability low\nuser alice on >foo ~a\nuser bob off\n",
     )
     .expect("a file");
-    let server = Server::start_with_config(&file, 1);
+    let server = Server::start_with_config(&file, SERVER_CORES);
     let mut client = server.client();
     assert_eq!(
         client.run("ACL USERS"),
@@ -112,7 +112,7 @@ fn config_file_users_are_loaded_and_rewritten() {
 
 #[test]
 fn reset_default_user_recovers_from_a_lockout() {
-    let mut server = Server::start(1, &[]);
+    let mut server = Server::start(&[]);
     let mut client = server.client();
     client.run("ACL SETUSER alice on >foo ~* +@all");
     client.run("ACL SETUSER default off");

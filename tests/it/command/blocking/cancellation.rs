@@ -180,7 +180,7 @@ fn client_reply_off_suppresses_replies_of_blocking_commands() {
 #[test]
 fn shutdown_does_not_wait_for_blocked_clients() {
     for cores in [1, 3] {
-        let mut server = Server::start(cores, &["--core-list", ""]);
+        let mut server = Server::with_cores(cores, &["--core-list", ""]);
         let mut control = server.client();
         let mut waiters: Vec<_> = (0..10)
             .map(|n| blocked_client(&server, &mut control, &format!("BLPOP q{n} all 0"), n + 1))

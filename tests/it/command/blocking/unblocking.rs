@@ -159,7 +159,7 @@ fn writes_unblock_the_same_clients_as_in_redis() {
 
 #[test]
 fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
-    let mut cluster = Cluster::on_loopback(3, 3, &["--durability", "low"]);
+    let mut cluster = Cluster::on_loopback(3, &["--durability", "low"]).with_cores(&[3]);
     cluster.bootstrap(3);
     let follower = cluster.follower();
     compare_with_redis(|| cluster.connect(follower));
@@ -186,7 +186,7 @@ fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
 /// after the rest of the pipeline that unblocked it.
 #[test]
 fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut clients = [connect(&server), connect(&server)];
     assert_eq!(
         reply_after_write(&mut clients, BLOCKING_POPS[0], "RPUSH s 1; DEL s"),

@@ -26,7 +26,7 @@ const CLIENTS_PER_CASE: usize = 5;
 const STEPS_PER_CASE: usize = 60;
 
 /// This many cases take a few seconds.
-const CASES_PER_TEST: u64 = 10;
+const CASES_PER_TEST: u64 = 20;
 
 const PRINTED_FAILURES_MAX: usize = 5;
 
@@ -125,9 +125,8 @@ fn compare_against_redis_instance(
     // With `ALIKE_REDIS` set, Redis is compared with itself: any difference is then a bug in the test.
     match std::env::var_os("ALIKE_REDIS") {
         Some(_) => run_all(Redis::start().port()),
-        None => {
-            { CORE_COUNTS.iter() }.for_each(|cores| run_all(Server::start(*cores, args).port()))
-        }
+        None => { CORE_COUNTS.iter() }
+            .for_each(|cores| run_all(Server::with_cores(*cores, args).port())),
     }
 }
 

@@ -67,11 +67,7 @@ fn a_node_killed_while_creating_its_files_starts_again() {
     eprintln!("first starts: {SEED_VARIABLE}={seed}");
     let mut rng = SeededRng::new(seed);
     for backend in ["segment", "fjall"] {
-        let args = [
-            &SMALL_LOG_ARGS[..],
-            &["--cores", "1", "--log-backend", backend],
-        ]
-        .concat();
+        let args = [&SMALL_LOG_ARGS[..], &["--log-backend", backend]].concat();
         for _ in 0..6 {
             let directory = KeepOnFailure(Some(tempfile::tempdir().expect("a directory")));
             for _ in 0..4 {

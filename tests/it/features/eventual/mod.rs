@@ -258,7 +258,7 @@ fn multi_key_commands_span_all_cores() {
 #[test]
 fn maxmemory_evicts_the_oldest_keys_or_rejects_writes() {
     let args = [&EVENTUAL_ARGS[..], &["--maxmemory", "60mb"]].concat();
-    let server = Server::start(1, &args);
+    let server = Server::start(&args);
     let mut connection = connect_to_eventual_database(&server);
     let value = "x".repeat(1000);
     let fill = |connection: &mut Connection, name: &str, count: usize| {
@@ -318,7 +318,7 @@ fn express_sessions_and_rate_limits_survive_quorum_loss() {
 /// Other tests run the same application on a Raft-replicated database.
 #[test]
 fn django_redis_works_on_an_eventually_consistent_database() {
-    let server = Server::start(4, &["--eventual-databases", "1"]);
+    let server = Server::with_cores(4, &["--eventual-databases", "1"]);
     let mut connection = Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
     connection.run("SELECT 1");
     eventually("the database has loaded", || {

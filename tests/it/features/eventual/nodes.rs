@@ -17,7 +17,7 @@ pub fn await_reply_on_all(connections: &mut [Connection], line: &str, reply: &Va
 
 #[test]
 fn writes_on_any_node_reach_the_others() {
-    let cluster = Cluster::on_loopback(3, 1, &EVENTUAL_ARGS).with_cores(&[1, 4, 1]);
+    let cluster = Cluster::on_loopback(3, &EVENTUAL_ARGS).with_cores(&[1, 4, 1]);
     let mut cluster = cluster;
     cluster.bootstrap(3);
     let mut connections: Vec<Connection> = (0..3)

@@ -7,7 +7,7 @@ use super::nodes::await_reply_on_all;
 use super::{EVENTUAL_ARGS, select_eventual_database};
 
 fn partitionable_cluster() -> Option<(Cluster, Vec<Connection>)> {
-    let mut cluster = Cluster::with_network(3, 1, &EVENTUAL_ARGS)?;
+    let mut cluster = Cluster::with_network(3, &EVENTUAL_ARGS)?;
     cluster.bootstrap(3);
     let all = (0..3)
         .map(|node| select_eventual_database(cluster.connect(node)))

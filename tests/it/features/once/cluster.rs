@@ -22,7 +22,7 @@ fn increment_in_transaction(connection: &mut Connection) -> String {
 
 #[test]
 fn a_retry_on_any_node_gets_the_first_reply_after_a_failover() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut follower = cluster.connect(cluster.follower());
     follower.run("HELLO 3");
@@ -60,7 +60,7 @@ fn random_replies_are_stored_alike_on_all_replicas_under_lru() {
 
 #[test]
 fn a_retry_finds_its_receipt_in_another_group_after_a_split() {
-    let mut cluster = Cluster::on_loopback(2, 1, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]);
     cluster.bootstrap(1);
     join_learners(&mut cluster, 1);
     // The slot of `foo` moves to the new group, and that of `bar` stays.
@@ -96,7 +96,7 @@ fn a_retry_finds_its_receipt_in_another_group_after_a_split() {
 
 #[test]
 fn once_waits_for_cluster_version_3() {
-    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]);
     cluster.set_env_var(Some(("QUORATE_SPEAKS", "2")));
     cluster.bootstrap(1);
     let request = "WITH ONCE r 60000 INCR n";

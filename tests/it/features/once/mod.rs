@@ -145,7 +145,7 @@ fn a_retry_gets_the_first_reply_also_after_a_restart() {
 
 #[test]
 fn what_cannot_run_once_is_refused() {
-    let server = Server::start(1, &["--eventual-databases", "1"]);
+    let server = Server::start(&["--eventual-databases", "1"]);
     let mut client = server.client();
     expect_prefixes(
         &mut client,
@@ -212,7 +212,7 @@ fn what_cannot_run_once_is_refused() {
 
 #[test]
 fn a_retry_in_the_other_protocol_gets_its_types() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let (mut resp2, mut resp3) = (server.client(), server.client());
     resp3.run("HELLO 3");
     let increment = "WITH ONCE r1 60000 ZINCRBY z 1.5 m";
@@ -231,7 +231,7 @@ fn a_retry_in_the_other_protocol_gets_its_types() {
 
 #[test]
 fn a_large_reply_is_sent_once_and_its_retry_is_an_error() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut client = server.client();
     let (fits, large) = ("x".repeat((1 << 20) - 12), "y".repeat(1 << 20));
     assert_eq!(
@@ -250,7 +250,7 @@ fn a_large_reply_is_sent_once_and_its_retry_is_an_error() {
 
 #[test]
 fn a_receipt_needs_permission_and_serves_only_its_user() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut admin = server.client();
     admin.expect(&[
         (
@@ -298,7 +298,7 @@ fn a_receipt_needs_permission_and_serves_only_its_user() {
 #[test]
 fn receipts_are_not_evicted_and_serve_retries_while_memory_is_full() {
     for policy in ["volatile-ttl", "allkeys-lru"] {
-        let server = Server::start(1, &["--maxmemory-policy", policy]);
+        let server = Server::start(&["--maxmemory-policy", policy]);
         let mut client = server.client();
         for number in 0..20 {
             client.expect(&[(
@@ -327,7 +327,7 @@ fn receipts_are_not_evicted_and_serve_retries_while_memory_is_full() {
 
 #[test]
 fn observers_see_the_first_attempt_only() {
-    let server = Server::start(1, &["--notify-keyspace-events", "K$"]);
+    let server = Server::start(&["--notify-keyspace-events", "K$"]);
     let (mut client, mut subscriber, mut monitor) =
         (server.client(), server.client(), server.client());
     let redis = Redis::start();

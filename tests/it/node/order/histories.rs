@@ -207,7 +207,7 @@ fn check_list_append_workload(server: &Server, duration: Duration) {
 #[test]
 fn cross_shard_mset_and_mget_are_strictly_serializable() {
     for_each_core_layout(&[], |server| {
-        check_register_workload(server, Duration::from_secs(2))
+        check_register_workload(server, Duration::from_secs(3))
     });
 }
 

@@ -31,6 +31,6 @@ fn for_each_core_layout(args: &[&str], test: impl Fn(&Server)) {
         if placement != "auto" {
             args.extend(["--raft-core", placement]);
         }
-        test(&Server::start(cores, &args));
+        test(&Server::with_cores(cores, &args));
     }
 }

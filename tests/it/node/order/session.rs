@@ -90,7 +90,7 @@ fn select_in_a_discarded_transaction_has_no_effect() {
 #[test]
 fn the_first_read_after_a_restart_sees_the_last_write() {
     for cores in [1, 4] {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         let mut client = server.client();
         let value = "x".repeat(2000);
         let keys: Vec<String> = (0..64).map(|n| format!("key:{n}")).collect();
@@ -122,7 +122,7 @@ fn the_first_read_after_a_restart_sees_the_last_write() {
 #[test]
 fn keys_that_expired_during_downtime_are_removed() {
     for cores in [1, 4] {
-        let mut server = Server::start(cores, &[]);
+        let mut server = Server::with_cores(cores, &[]);
         let mut client = server.client();
         for n in 0..20 {
             client.run(&format!("SET due:{n} v PX 300"));

@@ -76,7 +76,7 @@ fn tools_name_the_tls_option_that_is_missing() {
         "--tls-port {port} {}",
         tls_settings(directory.path(), "127.0.0.1")
     );
-    let server = Server::start(1, &Vec::from_iter(settings.split(' ')));
+    let server = Server::start(&Vec::from_iter(settings.split(' ')));
     let complete = "--tls --cacert tls/ca.pem --cert tls/admin.pem --key tls/admin.key";
     run(&format!("status 127.0.0.1:{port} --timeout 30 {complete}")).expect(0, "healthy");
     for (tool, status) in [
@@ -112,7 +112,7 @@ fn a_certificate_without_the_nodes_address_is_named_as_the_cause() {
             .contains(warning)
     );
 
-    let mut cluster = Cluster::on_loopback(3, 1, &Vec::from_iter(right.split(' ')));
+    let mut cluster = Cluster::on_loopback(3, &Vec::from_iter(right.split(' ')));
     cluster.bootstrap(3);
     cluster.stop(2);
     // With a shorter log, the node cannot win an election.

@@ -129,7 +129,7 @@ fn check_config_accepts_ports_and_files_that_the_running_node_uses() {
     let socket = directory.path().join("socket").display().to_string();
     args.extend(["--unixsocket".into(), socket]);
     args.extend(["--http-port".into(), free_port().to_string()]);
-    let server = Server::start(1, &args.iter().map(String::as_str).collect::<Vec<_>>());
+    let server = Server::start(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let data = server.client().run("CONFIG GET dir").elements()[1].text();
     let file = format!("port {}\ndir {data}\n", server.port());
     fs::write(directory.path().join("node.conf"), file).unwrap();

@@ -7,10 +7,7 @@ use crate::kit::{Cluster, program};
 
 #[test]
 fn verify_takes_the_folder_that_restore_takes_and_the_restored_node_is_not_asked_to_join() {
-    let (mut cluster, folder) = (
-        Cluster::on_loopback(2, 1, &[]),
-        tempfile::tempdir().unwrap(),
-    );
+    let (mut cluster, folder) = (Cluster::on_loopback(2, &[]), tempfile::tempdir().unwrap());
     let verify = |cluster: &Cluster| {
         run_tool(
             cluster,

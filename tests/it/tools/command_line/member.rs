@@ -18,7 +18,7 @@ fn expect_member(cluster: &Cluster, server: usize, line: &str, status: i32, part
 
 #[test]
 fn a_leader_is_replaced_and_a_removed_node_is_added_again() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 3, 1, 2]);
+    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[1, 3, 1, 2]);
     cluster.bootstrap(3);
     await_reply(&cluster, 0, "SET key value", "OK");
     expect_member(&cluster, 1, "transfer", 0, "is the leader");
@@ -56,7 +56,7 @@ fn a_leader_is_replaced_and_a_removed_node_is_added_again() {
 
 #[test]
 fn can_stop_refuses_while_another_voter_is_down() {
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
     for (node, is_witness) in ["no", "no", "yes"].into_iter().enumerate() {
         cluster.start(node, &["--cluster-peers", &peers, "--witness", is_witness]);
@@ -89,7 +89,7 @@ fn can_stop_refuses_while_another_voter_is_down() {
 
 #[test]
 fn a_dead_member_of_another_group_is_replaced() {
-    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    let mut cluster = Cluster::on_loopback(5, &[]);
     cluster.start(0, &[]);
     cluster.connect(0);
     split_off(&mut cluster, 1..4, 8192);
@@ -120,7 +120,7 @@ fn a_dead_member_of_another_group_is_replaced() {
 
 #[test]
 fn an_incoming_checkpoint_shows_its_bytes_percentage_and_remaining_time() {
-    let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG_ARGS);
+    let mut cluster = Cluster::on_loopback(2, &SMALL_LOG_ARGS);
     cluster.start(0, &["--checkpoint-send-rate", "200kb"]);
     let mut leader = cluster.connect(0);
     for key in 0..100 {

@@ -169,7 +169,7 @@ fn a_file_argument_may_begin_with_a_dash_or_name_standard_input() {
 
 #[test]
 fn a_password_comes_from_the_option_then_the_url_then_the_environment() {
-    let server = Server::start(1, &["--requirepass", "-pw"]);
+    let server = Server::start(&["--requirepass", "-pw"]);
     let address = format!("127.0.0.1:{}", server.port());
     for (line, source, target, code) in [
         (format!("{address} {address}"), "-pw", "-pw", 0),
@@ -231,7 +231,7 @@ fn error_messages_never_contain_a_password() {
 
 #[test]
 fn a_closed_output_pipe_does_not_change_the_exit_status() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     server.client().run("SET k v");
     let (directory, address) = (
         tempfile::tempdir().unwrap(),

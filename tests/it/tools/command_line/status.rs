@@ -108,7 +108,7 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let mut args: Vec<&str> = tls.iter().map(String::as_str).collect();
     args.extend(["--requirepass", "pw", "--backup-dir"]);
     args.push(backups.path().to_str().unwrap());
-    let server = Server::start(1, &args);
+    let server = Server::start(&args);
     let address = format!("127.0.0.1:{}", server.port());
     let status = |line: String| run_quorate(&format!("status --timeout 30 {line}"));
 
@@ -162,7 +162,7 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
 #[test]
 fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     let backups = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     let peers = cluster.peers(3);
     cluster.start(3, &["--join", &cluster.address(0)]);
     cluster.connect(3);
@@ -256,7 +256,7 @@ fn status_fails_if_the_server_is_unreachable_unresponsive_or_redis() {
 
 #[test]
 fn status_reports_every_raft_group_of_a_sharded_cluster() {
-    let mut cluster = Cluster::on_loopback(4, 1, &["--groups", "2"]);
+    let mut cluster = Cluster::on_loopback(4, &["--groups", "2"]);
     let peers = cluster.peers(4);
     for node in 0..4 {
         cluster.start(node, &["--cluster-peers", &peers, "--expect", "4"]);
@@ -302,7 +302,7 @@ fn status_reports_every_raft_group_of_a_sharded_cluster() {
 
 #[test]
 fn dead_members_stay_unreachable_after_the_quorum_is_lost() {
-    let mut cluster = Cluster::on_loopback(4, 1, &[]);
+    let mut cluster = Cluster::on_loopback(4, &[]);
     cluster.bootstrap(3);
     add_learners(&mut cluster, 3..4);
     await_verdict(&cluster, 3, "healthy", &[]);
@@ -350,7 +350,7 @@ fn dead_members_stay_unreachable_after_the_quorum_is_lost() {
 
 #[test]
 fn a_full_memory_degrades_the_verdict_until_the_limit_is_raised() {
-    let mut cluster = Cluster::on_loopback(1, 3, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]).with_cores(&[3]);
     cluster.start(0, &[]);
     let mut client = cluster.connect(0);
     assert_eq!(client.run("CONFIG SET maxmemory 1"), ok());

@@ -28,7 +28,7 @@ pub fn run_against_bucket(
 
 /// Starts a server and writes one key. Returns the server and its address.
 fn start_server_with_one_key() -> (Server, String) {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     run_all(&mut connect(server.port()), &["SET key value"]);
     let from = format!("127.0.0.1:{}", server.port());
     (server, from)
@@ -149,7 +149,7 @@ fn a_backup_aborts_only_the_idle_uploads_of_earlier_backups() {
 #[test]
 #[ignore = "for --long: it uploads 600 MB, and waits for an upload to become idle"]
 fn interrupted_uploads_leave_no_parts_on_an_s3_server() {
-    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]);
     let Some(server) = S3Server::start(&mut cluster) else {
         return;
     };

@@ -72,7 +72,7 @@ fn every_visible_difference_is_reported() {
     else {
         return;
     };
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let (mut redis_client, mut quorate_client) =
         (TestClient::connect(redis.port()), server.client());
     let [first, second] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));

@@ -24,7 +24,7 @@ fn run_cutover(source: u16, target: u16, options: &[&str]) -> ToolOutput {
 
 /// Starts a quorate node that replicates from the server at `port`, and waits until its replication link is up.
 pub(super) fn start_replica_of(port: u16, cores: usize, args: &[&str]) -> Server {
-    let server = Server::start(cores, args);
+    let server = Server::with_cores(cores, args);
     let mut quorate_client = server.client();
     assert_eq!(
         quorate_client.run(&format!("REPLICAOF 127.0.0.1 {port}")),
@@ -86,7 +86,7 @@ fn cutover_refuses_a_wrong_source_or_a_down_link_even_with_allow_partial() {
         &partial,
         &format!("name its master, {}", address(master.port())),
     );
-    let standalone = Server::start(1, &[]);
+    let standalone = Server::start(&[]);
     expect_cutover_refused(standalone.port(), &target, &partial, "is a quorate node");
     let output = run_cutover(master.port(), standalone.port(), &partial).expect_failure();
     assert!(output.contains("the target is not a replica"), "{output}");

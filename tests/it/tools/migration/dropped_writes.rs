@@ -38,7 +38,7 @@ fn replicate_marker_key(
 #[test]
 fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     let http = free_port();
-    let mut server = Server::start(
+    let mut server = Server::with_cores(
         3,
         &[
             "--eventual-databases",
@@ -202,7 +202,7 @@ fn the_dropped_write_count_survives_a_failover() {
 /// `QUORATE_SPEAKS` caps the cluster version (the protocol and format version that all nodes agree on).
 #[test]
 fn the_dropped_write_count_is_unknown_below_cluster_version_2() {
-    let mut cluster = Cluster::on_loopback(1, 1, &[]);
+    let mut cluster = Cluster::on_loopback(1, &[]);
     let peers = cluster.peers(1);
     let args = ["--cluster-peers", &peers, "--expect", "1"];
     cluster.start_with_env_var(0, &args, Some(("QUORATE_SPEAKS", "1")));
@@ -275,7 +275,7 @@ fn replication_from_a_replica_starts_in_the_database_that_its_master_selected() 
 #[ignore = "sends 2 GB"]
 fn oversized_commands_from_the_source_cause_no_reconnect_loop() {
     const MB: usize = 1024 * 1024;
-    let server = Server::start(2, &[]);
+    let server = Server::with_cores(2, &[]);
     let (_listener, mut source) = replicate_from_mock_source(&server);
     let mut quorate_client = server.client();
     source.full_sync("one", 0, b"");
@@ -312,7 +312,7 @@ fn oversized_commands_from_the_source_cause_no_reconnect_loop() {
 /// the data that a real Valkey could not store.
 #[test]
 fn a_quorate_replica_gets_data_that_valkey_cannot_store() {
-    let source = Server::start(2, &[]);
+    let source = Server::with_cores(2, &[]);
     let mut source_client = source.client();
     let add = "XADD s IDMP producer one * a 1";
     let id = source_client.run(add);

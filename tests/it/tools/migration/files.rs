@@ -68,7 +68,7 @@ fn import_filters_by_database_and_pattern() {
     let (_redis, mut redis_client) = start_populated_redis(temp_dir.path(), 4);
     redis_client.run("SELECT 5");
     let wanted = redis_client.run("KEYS key:1*").elements().len() as i64;
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let (file, ours) = (temp_dir.path().join("dump.rdb"), address(server.port()));
     let only = ["--db", "5", "--match", "key:1*"];
     run_quorate(&[&["import", path_str(&file), "--to", &ours][..], &only].concat())
@@ -133,7 +133,7 @@ fn import_with_interruption(between: &str) -> String {
         );
     }
     assert_eq!(redis_client.run("SAVE"), ok());
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     // The connection breaks in the import's fourth batch of commands, by which time the first batch is acknowledged.
     let ours = address(start_flaky_proxy(server.port(), 4 << 20));
     let file = temp_dir.path().join("dump.rdb");
@@ -208,7 +208,7 @@ fn a_redis_aof_is_imported() {
     assert!(!redis_client.run("EXEC").is_error(""));
     redis_client.run("SPOP key:1");
     let log = temp_dir.path().join("appendonlydir");
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     run_quorate(&["import", path_str(&log), "--to", &address(server.port())]).expect_success();
     expect_same_data(redis.port(), server.port());
 }
@@ -250,7 +250,7 @@ fn keys_do_not_expire_during_aof_replay() {
 
 #[test]
 fn keys_are_exported_as_json_lines() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     for line in ["SET text some", "RPUSH list a b", "ZADD scores 1.5 one"] {
         assert!(!ours.run(line).is_error(""));

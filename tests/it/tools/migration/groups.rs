@@ -98,7 +98,7 @@ fn assert_contains(output: String, part: &str) {
 #[test]
 fn backup_restore_import_export_and_compare_cover_all_raft_groups() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::on_loopback(5, 1, &[]);
+    let mut cluster = Cluster::on_loopback(5, &[]);
     start_single_node_groups(&mut cluster, 0..2, &[]);
     start_single_node_groups(&mut cluster, 2..5, &["--follower-mode", "redirect"]);
     let (from, to) = (cluster.address(1), cluster.address(3));
@@ -191,7 +191,6 @@ fn scheduled_backups_are_per_group_after_a_split() {
     let [folder, data] = ["backups", "data"].map(|name| temp_dir.path().join(name));
     let mut cluster = Cluster::on_loopback(
         2,
-        1,
         &["--backup-dir", path_str(&folder), "--backup-keep", "2"],
     );
     cluster.bootstrap(1);
@@ -248,7 +247,7 @@ fn scheduled_backups_prune_the_backups_from_before_a_split() {
         "--backup-keep",
         "1",
     ];
-    let mut cluster = Cluster::on_loopback(2, 1, &schedule);
+    let mut cluster = Cluster::on_loopback(2, &schedule);
     cluster.bootstrap(1);
     run_tool_in_cluster_namespace(
         &cluster,
@@ -280,8 +279,7 @@ fn backups_from_before_a_split_are_pruned_from_a_bucket() {
     let ports = [(); 2].map(|()| free_port());
     let [from, learner] = ports.map(|port| format!("127.0.0.1:{port}"));
     let start = |index: usize, args: &[&str]| {
-        let args = [&["--cores", "1"], args].concat();
-        Node::start_with_config(None, ports[index], temp_dirs[index].path(), &args)
+        Node::start_with_config(None, ports[index], temp_dirs[index].path(), args)
     };
     let mut first = start(0, &["--cluster-peers", &from, "--expect", "1"]);
     let mut connection = first.connect();
@@ -314,7 +312,7 @@ fn backups_from_before_a_split_are_pruned_from_a_bucket() {
 fn restoring_a_slot_range_uses_the_newest_backup_of_each_slot() {
     let temp_dir = tempfile::tempdir().unwrap();
     let folder = temp_dir.path().join("backups");
-    let mut cluster = Cluster::on_loopback(2, 2, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2]);
     cluster.bootstrap(1);
     let back_up = |cluster: &Cluster, value: &str| {
         // These keys are in slots 3300, 7365 and 15495.
@@ -394,7 +392,7 @@ fn restoring_a_slot_range_uses_the_newest_backup_of_each_slot() {
 fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
     let temp_dir = tempfile::tempdir().unwrap();
     let path = |name: &str| temp_dir.path().join(name);
-    let mut cluster = Cluster::on_loopback(2, 2, &[]);
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2]);
     cluster.bootstrap(1);
     assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
     write_test_data(cluster.connect(0));
@@ -473,7 +471,7 @@ fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
 #[test]
 fn the_backups_of_a_group_without_a_quorum_are_not_pruned() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::on_loopback(3, 1, &[]);
+    let mut cluster = Cluster::on_loopback(3, &[]);
     cluster.bootstrap(2);
     split_off_new_group(&mut cluster, 2, 5000);
     let from = cluster.address(2);

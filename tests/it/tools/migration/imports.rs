@@ -32,7 +32,7 @@ struct ImportTarget {
 
 impl ImportTarget {
     fn start(args: &[&str]) -> ImportTarget {
-        let server = Server::start(3, args);
+        let server = Server::with_cores(3, args);
         ImportTarget {
             client: server.client(),
             server,

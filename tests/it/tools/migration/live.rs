@@ -111,7 +111,7 @@ fn replicaof_supports_tls_and_authentication() {
         "--tls-key-file",
         &key,
     ];
-    let server = Server::start(1, &[&["--tls-replication", "yes"][..], &files].concat());
+    let server = Server::start(&[&["--tls-replication", "yes"][..], &files].concat());
     let mut quorate_client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     replicate_from(&mut quorate_client, port);
     eventually("INFO asks for masterauth", || {

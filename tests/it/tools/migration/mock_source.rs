@@ -102,7 +102,7 @@ fn replication_field(client: &mut Connection, name: &str) -> String {
 fn replication_survives_unusual_and_forbidden_commands() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let server = Server::start(2, &[]);
+    let server = Server::with_cores(2, &[]);
     let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
     let mut source = MockSource::accept(&listener);

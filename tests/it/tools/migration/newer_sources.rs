@@ -52,7 +52,10 @@ fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
     let Some(redis) = Redis::start_pinned(name, dir, &["--appendonly", "yes"]) else {
         return;
     };
-    let (replica, mut redis_client) = (Server::start(5, &[]), TestClient::connect(redis.port()));
+    let (replica, mut redis_client) = (
+        Server::with_cores(5, &[]),
+        TestClient::connect(redis.port()),
+    );
     let mut quorate_client = replica.client();
     assert_eq!(
         quorate_client.run(&format!("REPLICAOF 127.0.0.1 {}", redis.port())),
@@ -70,7 +73,7 @@ fn replicate_and_import(name: &str, commands: &[&str], dir: &Path) {
 
     assert_eq!(redis_client.run("WAITAOF 1 0 0").elements()[0].int(), 1);
     std::thread::sleep(std::time::Duration::from_millis(300));
-    let (importer, files) = (Server::start(5, &[]), dir.join("appendonlydir"));
+    let (importer, files) = (Server::with_cores(5, &[]), dir.join("appendonlydir"));
     let to = format!("127.0.0.1:{}", importer.port());
     run_quorate(&["import", path_str(&files), "--to", &to]).expect_success();
     expect_same_data(&redis, &importer);
@@ -160,7 +163,7 @@ fn expired_hash_fields_in_an_aof_base_are_imported_if_their_ttl_is_later_removed
         redis_client.info_field("aof_rewrite_in_progress") == "0"
             && redis_client.run("HTTL large FIELDS 1 gone").elements()[0].int() == -2
     });
-    let (server, files) = (Server::start(5, &[]), dir.path().join("appendonlydir"));
+    let (server, files) = (Server::with_cores(5, &[]), dir.path().join("appendonlydir"));
     let to = format!("127.0.0.1:{}", server.port());
     run_quorate(&["import", path_str(&files), "--to", &to]).expect_success();
     let mut quorate_client = server.client();

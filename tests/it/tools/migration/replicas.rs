@@ -244,7 +244,7 @@ fn a_redis_replica_matches_its_quorate_master_under_random_commands() {
 
 #[test]
 fn a_quorate_replica_matches_its_quorate_master_under_random_commands() {
-    let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
+    let [source, copy] = [3, 2].map(|cores| Server::with_cores(cores, &[]));
     let [mut primary, mut replica] = [&source, &copy].map(|server| {
         let connection = Connection::open(server.port(), TEST_TIMEOUT);
         connection.expect("the server accepts")
@@ -274,7 +274,7 @@ fn connect_stalled_replica(port: u16) -> Connection {
 #[test]
 fn a_slow_replica_is_disconnected() {
     let limit = "replica 4mb 0 0";
-    let server = Server::start(2, &["--client-output-buffer-limit", limit]);
+    let server = Server::with_cores(2, &["--client-output-buffer-limit", limit]);
     let mut primary = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     let replicas =
         |primary: &mut Connection| info_field(primary, "replication", "connected_slaves");

@@ -96,7 +96,7 @@ fn a_backup_restores_users_and_settings() {
     let path = |name: &str| temp_dir.path().join(name);
     let (scheduled, manual) = (path("scheduled"), path("manual"));
     let schedule = ["--backup-dir", path_str(&scheduled), "--backup-every", "1"];
-    let server = Server::start(3, &[&schedule[..], &["--backup-keep", "0"]].concat());
+    let server = Server::with_cores(3, &[&schedule[..], &["--backup-keep", "0"]].concat());
     let mut client = connect(server.port());
     run_all(&mut client, &["CONFIG SET eventual-databases 3"]);
     run_all(&mut client, SETUP_COMMANDS);
@@ -120,7 +120,7 @@ fn a_backup_restores_users_and_settings() {
 
 #[test]
 fn only_a_backup_by_a_user_who_may_list_users_contains_password_hashes() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     run_all(&mut connect(server.port()), SETUP_COMMANDS);
     let temp_dir = tempfile::tempdir().unwrap();
     let (folder, file) = (
@@ -215,7 +215,7 @@ fn a_backup_omits_settings_newer_than_the_cluster_version_and_the_script_memory_
 #[test]
 fn backups_are_rejected_during_a_full_sync() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = Server::start(2, &[]);
+    let server = Server::with_cores(2, &[]);
     let mut client = connect(server.port());
     let port = listener.local_addr().unwrap().port();
     assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
@@ -275,7 +275,7 @@ fn metrics_report_a_backup_made_before_the_server_started() {
         "12345",
     )
     .unwrap();
-    let server = Server::start(1, &schedule);
+    let server = Server::start(&schedule);
     let mut client = connect(server.port());
     eventually("the backup is found", || {
         backup_metric(&mut client, "last_timestamp_seconds") == 1_577_836_800

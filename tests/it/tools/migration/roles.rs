@@ -13,7 +13,7 @@ fn on_redis_and_quorate(scenario: impl Fn(u16, u16)) {
     let redis = [(); 2].map(|()| Redis::start());
     scenario(redis[0].port(), redis[1].port());
     for cores in [1, 4] {
-        let (source, server) = (Redis::start(), Server::start(cores, &[]));
+        let (source, server) = (Redis::start(), Server::with_cores(cores, &[]));
         scenario(source.port(), server.port());
     }
 }

@@ -47,7 +47,6 @@ fn short_round_trip(server: &Path, default_seed: u64) {
 }
 
 #[test]
-#[ignore = "takes long"]
 fn data_round_trips_with_redis_7_0() {
     short_round_trip(Path::new("redis-server"), 1);
 }

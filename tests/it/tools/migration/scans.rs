@@ -34,7 +34,7 @@ fn a_server_without_psync_is_imported_over_tls() {
         ok()
     );
 
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let (url, to) = (
         format!("rediss://app:p%40ss@localhost:{port}"),
         format!("127.0.0.1:{}", server.port()),
@@ -112,7 +112,7 @@ fn import_and_compare_cover_all_masters_of_a_redis_cluster() {
             assert!(reply == ok() || reply.is_error("MOVED"));
         }
     }
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let (url, to) = (
         format!("redis://127.0.0.1:{}", masters[0].port()),
         format!("127.0.0.1:{}", server.port()),
@@ -156,7 +156,7 @@ fn data_hidden_by_acls_is_reported_as_omitted() {
         ("ACL SETUSER some on >pw ~* +@read +select|3", "OK"),
         ("ACL SETUSER blind on >pw ~* +@read -scan", "OK"),
     ]);
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let to = format!("127.0.0.1:{}", server.port());
     let url = |user: &str| format!("redis://{user}:pw@127.0.0.1:{}", redis.port());
     let output = run_quorate(&["import", &url("reader"), "--to", &to]).expect_incomplete();

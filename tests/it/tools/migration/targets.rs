@@ -162,7 +162,7 @@ fn export_and_load(port: u16, target: Option<&str>, loader: &str, feature_level:
 
 #[test]
 fn an_export_loads_in_the_targeted_server_version() {
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     write_version_dependent_data(&mut connect(server.port()), 1);
     for (target, loader, feature_level) in [
         (Some("redis-5"), "redis-7.0", FeatureLevel::ValuesOnly),
@@ -187,7 +187,7 @@ fn an_export_loads_in_the_targeted_server_version() {
 
 #[test]
 fn a_backup_with_stream_consumers_is_lossless_and_loads_in_redis_7_0() {
-    let (server, copy) = (Server::start(2, &[]), Server::start(1, &[]));
+    let (server, copy) = (Server::with_cores(2, &[]), Server::start(&[]));
     let mut quorate_client = connect(server.port());
     write_version_dependent_data(&mut quorate_client, 1);
     run_all(&mut quorate_client, &["HPERSIST hash FIELDS 1 f7"]);
@@ -238,7 +238,7 @@ fn an_export_from_redis_loads_in_valkey_and_vice_versa() {
 
 #[test]
 fn idempotent_stream_producers_are_omitted_for_targets_that_cannot_store_them() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     run_all(&mut connect(server.port()), &["XADD s IDMP p m * a 1"]);
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("dump.rdb");
@@ -273,7 +273,7 @@ fn await_replica(quorate_client: &mut Connection, port: u16) -> String {
 
 #[test]
 fn replicas_of_different_versions_sync_concurrently() {
-    let server = Server::start(3, &[]);
+    let server = Server::with_cores(3, &[]);
     let mut quorate_client = connect(server.port());
     write_version_dependent_data(&mut quorate_client, 1);
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", server.port());
@@ -326,7 +326,7 @@ fn replicas_of_different_versions_sync_concurrently() {
 
 #[test]
 fn a_quorate_replica_gets_idempotent_producers_and_xnacked_entries_but_redis_7_0_does_not() {
-    let [source, copy] = [3, 2].map(|cores| Server::start(cores, &[]));
+    let [source, copy] = [3, 2].map(|cores| Server::with_cores(cores, &[]));
     let [mut quorate_client, mut theirs] = [&source, &copy].map(|server| connect(server.port()));
     let write = |quorate_client: &mut Connection, key: &str| {
         for line in [
@@ -373,7 +373,7 @@ fn a_quorate_replica_gets_idempotent_producers_and_xnacked_entries_but_redis_7_0
 
 #[test]
 fn a_snapshot_is_preceded_by_keep_alive_newlines() {
-    let server = Server::start(2, &[]);
+    let server = Server::with_cores(2, &[]);
     for (request, head) in [("SYNC", "$EOF:"), ("PSYNC ? -1", "+FULLRESYNC")] {
         let mut client = connect(server.port());
         assert_eq!(client.run("REPLCONF capa eof"), ok());
@@ -397,7 +397,7 @@ fn exported_bytes(port: u16, path: &str, format: &str) -> Vec<u8> {
 
 #[test]
 fn export_writes_to_pipes_and_compressed_files() {
-    let server = Server::start(1, &[]);
+    let server = Server::start(&[]);
     let port = server.port();
     run_all(&mut connect(port), &["SET key value"]);
     let temp_dir = tempfile::tempdir().unwrap();
@@ -443,7 +443,7 @@ fn export_writes_to_pipes_and_compressed_files() {
 
 #[test]
 fn an_export_reports_keys_of_eventually_consistent_databases_as_omitted() {
-    let server = Server::start(2, &["--eventual-databases", "3"]);
+    let server = Server::with_cores(2, &["--eventual-databases", "3"]);
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("dump.rdb");
     export(server.port(), &file, &[]).expect_success();
