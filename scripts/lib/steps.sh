@@ -1,13 +1,16 @@
 # Runs steps, bounded in time, and counts how they went. Sourced by scripts/test.
 #
 # Steps may run concurrently, in subshells, so each appends its results to files in $steps_dir.
+#
+# If $steps_record names a file, a run leaves its failures there: on each line a step, a tab, and its failed tests if
+# they are known. With $steps_only_failed, only those and the prerequisites run.
 
 # The process id of the last job in each lane.
 declare -A lanes=()
 
 steps_begin() {
     steps_dir=$(mktemp -d "${TMPDIR:-/tmp}/quorate-test.XXXXXX")
-    touch "$steps_dir"/{counts,failures,panics,skips,times}
+    touch "$steps_dir"/{counts,failed,failures,panics,skips,times}
     trap steps_stop EXIT
 }
 
@@ -47,14 +50,30 @@ run() {
     return "$status"
 }
 
+# failed_before NAME: prints the failed tests of a step in the last run. Fails if the step is not to run.
+failed_before() {
+    [ "${steps_only_failed:-no}" = yes ] || return 0
+    awk -F '\t' -v name="$1" '$1 == name { print $2; found = 1 } $1 == "*" { found = 1 } END { exit !found }' \
+        "${steps_record:?}"
+}
+
 # step NAME SECONDS COMMAND..: counts as one, and returns whether it passed.
 step() {
+    failed_before "$1" >/dev/null || return 0
     if run "$@"; then
         count 1 0
     else
         count 0 1 "$1"
+        printf '%s\t\n' "$1" >>"$steps_dir/failed"
         return 1
     fi
+}
+
+# prerequisite NAME SECONDS COMMAND..: a step that others need. If it fails they have not run, so all are repeated.
+prerequisite() {
+    steps_only_failed=no step "$@" && return
+    printf '*\t\n' >>"$steps_dir/failed"
+    return 1
 }
 
 # skip NAME REASON: a step that cannot run here.
@@ -72,7 +91,11 @@ panics_of_failed_tests() {
 
 # tests NAME SECONDS COMMAND..: counts what cargo's `test result:` lines say, less the skipped tests.
 tests() {
-    run "$@"
+    local names=()
+    failed_before "$1" >/dev/null || return 0
+    # Only a test binary takes names.
+    [[ $* != */deps/* ]] || read -ra names < <(failed_before "$1")
+    run "$@" ${names[0]:+--exact} "${names[@]}"
     local status=$?
     local good bad
     good=$(awk '/^test result:/ { sum += $4 } END { print sum + 0 }' "$output")
@@ -91,8 +114,13 @@ tests() {
         echo "$1: no test ran"
         bad=1
     fi
-    count "$passed" "$bad" "$1: $(awk '/^test .* FAILED$/ { print $2 }' "$output" | sort -u | head -20 | tr '\n' ' ')"
-    [ "$bad" = 0 ] || panics_of_failed_tests <"$output" >>"$steps_dir/panics"
+    mapfile -t names < <(awk '/^test .* FAILED$/ && $2 != "result:" { print $2 }' "$output" | sort -u)
+    count "$passed" "$bad" "$1: $(printf '%s ' "${names[@]:0:20}")"
+    [ "$bad" != 0 ] || return 0
+    panics_of_failed_tests <"$output" >>"$steps_dir/panics"
+    # Without a summary, some tests have not run.
+    grep -q '^test result:' "$output" || names=()
+    printf '%s\t%s\n' "$1" "${names[*]}" >>"$steps_dir/failed"
 }
 
 # enqueue LANE COMMAND..: runs a step, or a function of steps, in the background after the lane's earlier jobs.
@@ -127,6 +155,7 @@ steps_end() {
     if [ -s "$steps_dir/skips" ] && [ "${CI:-false}" != false ]; then
         count 0 1 'CI allows no skips'
     fi
+    [ -z "${steps_record:-}" ] || cp "$steps_dir/failed" "$steps_record"
     sed 's/^/skipped: /' "$steps_dir/skips"
     cat "$steps_dir/panics"
     sed 's/^/failed: /' "$steps_dir/failures"

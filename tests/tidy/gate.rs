@@ -107,3 +107,25 @@ fn tests_report_skips_with_the_skip_function_instead_of_println() {
     }
     assert_no_violations("uncounted skips; call `skip` instead", violations);
 }
+
+#[test]
+fn a_run_of_the_failures_repeats_only_them_and_the_prerequisites() {
+    let record = std::env::temp_dir().join(format!("quorate-failed-{}", std::process::id()));
+    // Stands for a test binary with the tests `a` and `b`. Alone, `b` passes.
+    let binary = r#"sh -c 'if [ "$*" = "--exact b" ]; then echo "test result: ok. 1 passed; 0 failed"
+        else printf "%s\n" "test b ... FAILED" "test result: FAILED. 1 passed; 1 failed"; exit 101; fi' /deps/unit"#;
+    let run = |only_failed: &str, build: &str, lint: &str| {
+        let steps = format!(
+            "steps_record={}; steps_only_failed={only_failed}; prerequisite build 60 {build}; step format 60 true; \
+             step lint 60 {lint}; tests unit 60 {binary}",
+            record.display()
+        );
+        run_steps("", &steps).1.lines().last().unwrap().to_string()
+    };
+    assert_eq!(run("no", "true", "false"), "3 passed, 2 failed, 0 skipped");
+    assert_eq!(run("yes", "true", "true"), "3 passed, 0 failed, 0 skipped");
+    assert_eq!(run("yes", "false", "true"), "0 passed, 1 failed, 0 skipped");
+    // After a failed prerequisite, everything runs.
+    assert_eq!(run("yes", "true", "true"), "4 passed, 1 failed, 0 skipped");
+    std::fs::remove_file(record).unwrap();
+}
