@@ -10,28 +10,9 @@ use quorate::rt::{self, sim};
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{
     all_nodes_are_voters, cut_between, cut_link, heal_between, heal_link, heal_partitions, isolate,
-    restart_later, sleep_random_ms, spawn_on_node,
+    restart_later, sleep_random_ms,
 };
 use crate::workload::Worker;
-
-/// Both other nodes' messages to a follower are dropped until the leader has written a checkpoint. The follower installs
-/// that before its clients time out, so it never sees the entries of the writes that it has forwarded.
-pub async fn missed_entries(cluster: &Rc<Cluster>) -> Option<()> {
-    let leader = leader(cluster)?;
-    let victim = 1 + (leader.number + sim::below(2)) % 3;
-    (1..=3)
-        .filter(|from| *from != victim)
-        .for_each(|from| cut_link(from, victim));
-    // Until then the leader retains its log for the follower.
-    sleep_random_ms(1900, 2200).await;
-    spawn_on_node(&leader, |running| async move {
-        drop(running.checkpoint().await)
-    });
-    sleep_random_ms(100, 200).await;
-    heal_partitions(cluster);
-    sleep_random_ms(300, 600).await;
-    Some(())
-}
 
 /// Node A votes for node B, which is then isolated. A loses power at once, and after its restart can reach only node C.
 /// Finally B is reconnected. If A had forgotten its vote, it could elect C as a second leader in the same term.
