@@ -54,6 +54,8 @@ pub enum Fault {
     LateResponse,
     /// A majority of the nodes is lost, and a forced recovery rebuilds the cluster from the most up-to-date node.
     LostMajority,
+    /// A follower receives nothing until the leader has purged its log, but can still forward writes.
+    MissedEntries,
     /// One disk stays full or stalled, and the cluster must keep serving.
     BadDisk,
     /// One store (log, votes or checkpoints) completes no write for a while.
@@ -107,6 +109,7 @@ pub const SCRIPTED_SCENARIOS: &[Fault] = &[
     Fault::PowerLoss,
     Fault::LateResponse,
     Fault::LostMajority,
+    Fault::MissedEntries,
     Fault::BadDisk,
 ];
 
@@ -149,6 +152,7 @@ pub async fn inject_faults(
             Fault::ForgottenVote => count(scenarios::forgotten_vote(cluster).await),
             Fault::PowerLoss => count(scenarios::power_loss(cluster).await),
             Fault::LateResponse => count(scenarios::late_response(cluster, &reader).await),
+            Fault::MissedEntries => count(scenarios::missed_entries(cluster, &reader).await),
             Fault::LostMajority => count(scenarios::lost_majority(cluster).await),
         }
     }

@@ -44,31 +44,49 @@ impl Worker {
             let open = session.take().filter(ClientSession::is_alive);
             session = open.or_else(|| self.cluster.machine(self.home_machine).connect());
             if let Some(session) = &session {
-                self.send_pipeline(session).await;
+                self.send_random_pipeline(session).await;
             }
             sleep_random_ms(0, think_ms).await;
         }
     }
 
-    async fn send_pipeline(&self, session: &ClientSession) {
-        let (pipeline_id, started_ns, first) = (
-            self.history.next_unique_id(),
-            History::now_ns(),
+    /// Sends a read and then, in a batch of its own, a write of the same key.
+    pub async fn send_read_then_write(&self, session: &ClientSession) {
+        let (key, value) = (
             sim::below(KEY_COUNT),
+            format!("{};", self.history.next_unique_id()),
         );
+        self.send_pipeline(session, vec![(key, None), (key, Some(value))], 1)
+            .await;
+    }
+
+    async fn send_random_pipeline(&self, session: &ClientSession) {
+        let first = sim::below(KEY_COUNT);
         let random_command = |_| {
             let value = (sim::below(3) > 0).then(|| format!("{};", self.history.next_unique_id()));
             ((first + sim::below(3)) % KEY_COUNT, value)
         };
         let commands: Vec<(u64, Option<String>)> =
             (0..1 + sim::below(8)).map(random_command).collect();
+        let first_part_len = 1 + sim::below(commands.len() as u64) as usize;
+        self.send_pipeline(session, commands, first_part_len).await;
+    }
+
+    /// Each command is a key, with the value to append unless it is a read.
+    async fn send_pipeline(
+        &self,
+        session: &ClientSession,
+        commands: Vec<(u64, Option<String>)>,
+        first_part_len: usize,
+    ) {
+        let (pipeline_id, started_ns) = (self.history.next_unique_id(), History::now_ns());
         let words = |(key, value): &(u64, Option<String>)| match value {
             Some(value) => format!("APPEND p{key} {value}"),
             None => format!("STRLEN p{key}"),
         };
         let requests: Vec<String> = commands.iter().map(words).collect();
         // Parts that arrive at different times form different batches, which a follower sends in different calls.
-        let (first, rest) = requests.split_at(1 + sim::below(requests.len() as u64) as usize);
+        let (first, rest) = requests.split_at(first_part_len);
         let mut replies = session.send(first);
         if !rest.is_empty() {
             rt::sleep(Duration::from_micros(sim::below(600))).await;

@@ -137,17 +137,27 @@ fn checkers_detect_a_vote_that_is_not_synced() {
     );
 }
 
-/// The order of a pipeline is checked in a single group too.
-#[test]
-fn checkers_detect_a_read_that_is_proxied_past_a_later_write() {
+/// A planted bug in the order of a pipeline must be found in a single group.
+fn expect_reordering_detected(bug: Bug, fault: Fault) {
     let broken = |seed| {
-        let mut plan = Plan::three_nodes(seed, &[Fault::Full(Device::Log)]);
+        let mut plan = Plan::three_nodes(seed, &[fault]);
         plan.setup.pipeline_think_ms = Some(30);
-        plan.bug = Some(Bug::ProxyReadPastWrite);
+        plan.bug = Some(bug);
         plan
     };
     let is_symptom = |reason: &str| reason.contains("has overtaken");
-    expect_bug_detected("a read proxied past a write", broken, is_symptom, |plan| {
-        Plan { bug: None, ..plan }
+    expect_bug_detected(&format!("{bug:?}"), broken, is_symptom, |plan| Plan {
+        bug: None,
+        ..plan
     });
+}
+
+#[test]
+fn checkers_detect_a_read_that_is_proxied_past_a_later_write() {
+    expect_reordering_detected(Bug::ProxyReadPastWrite, Fault::Full(Device::Log));
+}
+
+#[test]
+fn checkers_detect_a_read_that_outlasts_a_later_uncertain_write() {
+    expect_reordering_detected(Bug::KeepReadBeforeUncertainWrite, Fault::MissedEntries);
 }

@@ -10,9 +10,35 @@ use quorate::rt::{self, sim};
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{
     all_nodes_are_voters, cut_between, cut_link, heal_between, heal_link, heal_partitions, isolate,
-    restart_later, sleep_random_ms,
+    restart_later, sleep_random_ms, spawn_on_node,
 };
 use crate::workload::Worker;
+
+/// Both other nodes' messages to a follower are dropped until the leader has written a checkpoint. The follower installs
+/// that before its clients time out, so it never sees the entries of the writes that it has forwarded.
+pub async fn missed_entries(cluster: &Rc<Cluster>, client: &impl Fn(u64) -> Worker) -> Option<()> {
+    let leader = leader(cluster)?;
+    let victim = 1 + (leader.number + sim::below(2)) % 3;
+    let (session, client) = (cluster.machine(victim).connect()?, client(victim));
+    (1..=3)
+        .filter(|from| *from != victim)
+        .for_each(|from| cut_link(from, victim));
+    let purge_and_heal = async {
+        sleep_random_ms(50, 100).await;
+        // The entries in transit would otherwise arrive when the link heals.
+        sim::net::reset_connections_between(leader.number, victim);
+        // Until then the leader retains its log for the follower.
+        sleep_random_ms(1900, 2600).await;
+        spawn_on_node(&leader, |running| async move {
+            drop(running.checkpoint().await)
+        });
+        sleep_random_ms(100, 300).await;
+        heal_partitions(cluster);
+    };
+    futures::join!(client.send_read_then_write(&session), purge_and_heal);
+    sleep_random_ms(300, 600).await;
+    Some(())
+}
 
 /// Node A votes for node B, which is then isolated. A loses power at once, and after its restart can reach only node C.
 /// Finally B is reconnected. If A had forgotten its vote, it could elect C as a second leader in the same term.

@@ -649,6 +649,10 @@ impl BatchQueue {
         }
         let (mut later_writers, mut removed) = (HashSet::new(), Vec::new());
         for batch in std::mem::take(&mut self.batches).into_iter().rev() {
+            #[cfg(feature = "sim")]
+            if crate::rt::sim::has_bug(crate::rt::sim::Bug::KeepReadBeforeUncertainWrite) {
+                later_writers.clear();
+            }
             let callers = &batch.origin.callers;
             let writes_later = |caller| later_writers.contains(&connection(caller));
             if must_fail(&batch) || batch.is_read_only() && callers.iter().any(writes_later) {

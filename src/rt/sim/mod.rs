@@ -136,6 +136,8 @@ pub enum Bug {
     ForgetUnconfirmedCommits,
     /// A node proxies a read to the leader although it has already forwarded a later write of that connection.
     ProxyReadPastWrite,
+    /// A read stays queued when a later write of its connection leaves the queue with an unknown outcome.
+    KeepReadBeforeUncertainWrite,
 }
 
 /// All state of one simulation.
