@@ -1,8 +1,9 @@
 //! Drives the digests (`node/cluster/digests/`), and quarantines this node while it is marked.
 //!
-//! A quarantined node proxies its clients to the leader, and gives its data to no backup, archive, Redis replica or
-//! other member. It declines leadership. Raft may still elect it, if only it has the longest log: it then replicates
-//! that log, holds its own clients back, and hands over. It keeps applying the log, so `RAFT DIFF` can compare it.
+//! A quarantined node proxies its clients to the leader, and gives its data to no backup, archive, Redis replica,
+//! subscriber, change feed consumer or other member. It declines leadership. Raft may still elect it, if only it has
+//! the longest log: it then replicates that log, holds its own clients back, and hands over. It keeps applying the log,
+//! so `RAFT DIFF` can compare it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -10,7 +11,7 @@ use std::rc::Rc;
 use crate::base::clock;
 use crate::catalog::version;
 use crate::data::keyspace::DigestRequest;
-use crate::node::cluster::digests::{DigestSample, Mark};
+use crate::node::cluster::digests::{DigestSample, Mark, StoredMark};
 use crate::rt;
 use crate::storage::log::meta::MetaStore;
 
@@ -22,7 +23,7 @@ const MARK_KEY: &str = "divergence";
 pub(super) struct Quarantine {
     meta: Rc<MetaStore>,
     /// The mark that the meta store has, or is about to have.
-    stored_mark: Cell<Option<Mark>>,
+    stored_mark: Cell<Option<StoredMark>>,
     is_active: Cell<bool>,
 }
 
@@ -30,9 +31,9 @@ impl Quarantine {
     pub fn load(meta: Rc<MetaStore>) -> Quarantine {
         let mark = meta
             .get(MARK_KEY)
-            .and_then(|bytes| Mark::from_bytes(&bytes));
-        if let Some(mark) = mark {
-            log_mark(mark);
+            .and_then(|bytes| StoredMark::from_bytes(&bytes));
+        if let Some(stored) = mark {
+            log_mark(stored.mark);
         }
         Quarantine {
             meta,
@@ -41,19 +42,21 @@ impl Quarantine {
         }
     }
 
-    pub fn stored_mark(&self) -> Option<Mark> {
+    pub fn stored_mark(&self) -> Option<StoredMark> {
         self.stored_mark.get()
     }
 
     /// Stores `mark`, unless it is stored already.
-    fn store(&self, mark: Option<Mark>) {
-        if self.stored_mark.replace(mark) == mark {
+    fn store(&self, mark: Option<StoredMark>) {
+        let before = self.stored_mark.replace(mark);
+        if before == mark {
             return;
         }
-        mark.inspect(|mark| log_mark(*mark));
-        let stored = self
-            .meta
-            .put(MARK_KEY, mark.map(Mark::to_bytes).unwrap_or_default());
+        if let (None, Some(stored)) = (before, mark) {
+            log_mark(stored.mark);
+        }
+        let bytes = mark.map(StoredMark::to_bytes).unwrap_or_default();
+        let stored = self.meta.put(MARK_KEY, bytes);
         rt::spawn(async move {
             if let Err(error) = stored.await {
                 tracing::error!("cannot persist whether this node has diverged: {error}");
@@ -98,10 +101,9 @@ impl RaftCore {
     pub(super) fn update_quarantine(&self) {
         let quarantine = &self.quarantine;
         self.check_logged_digests();
-        let mark = self.digests.mark();
+        let mark = self.digests.mark_to_store();
         quarantine.store(mark);
-        let is_active =
-            mark.is_some() && !self.digests.are_marks_void() && !self.is_only_voter_with_data();
+        let is_active = mark.is_some_and(|mark| !mark.is_void) && !self.is_only_voter_with_data();
         if quarantine.is_active.replace(is_active) == is_active {
             return;
         }

@@ -18,8 +18,9 @@
 //! - Marks are *void* while most voters with data have one, as a marked single node does. The alarm stays, but a fault
 //!   in the digests cannot stop the service.
 //! - The alarm lasts as long as a reachable member is marked, and a dispute until a whole sweep finds all equal.
-//! - A mark survives a restart. It ends when the node's data is replaced, when a replay computes the logged digest, by a
-//!   forced recovery, or by `RAFT CLEARALARM`. A clean sweep does not end it: that covers only part of each large value.
+//! - A mark survives a restart, and so does its being void. It ends when the node's data is replaced, when a replay
+//!   computes the logged digest, by a forced recovery, or by `RAFT CLEARALARM`. A clean sweep does not end it: that
+//!   covers only part of each large value.
 //!
 //! Not done here: repairs. The minority may be the one that is right.
 
@@ -35,7 +36,7 @@ mod tests;
 
 pub use calls::DigestPeers;
 pub use listings::Listing;
-pub use sample::{DigestSample, Mark};
+pub use sample::{DigestSample, Mark, StoredMark};
 pub use samples::OwnSamples;
 
 use std::cell::RefCell;
@@ -88,11 +89,13 @@ struct Dispute {
 }
 
 impl DigestChecker {
-    /// `mark` is the one that this node has stored.
-    pub fn new(shards: usize, mark: Option<Mark>) -> DigestChecker {
+    pub fn new(shards: usize, stored: Option<StoredMark>) -> DigestChecker {
         let state = DigestState {
-            own: OwnSamples::new(shards, mark),
-            verdict: Verdict::default(),
+            own: OwnSamples::new(shards, stored.map(|stored| stored.mark)),
+            verdict: Verdict {
+                are_marks_void: stored.is_some_and(|stored| stored.is_void),
+                ..Verdict::default()
+            },
             sweep: Sweep::default(),
             prefix_bits_min: 0,
             dispute: None,
@@ -125,17 +128,16 @@ impl DigestChecker {
         self.state.borrow_mut().own.forget_before(index);
     }
 
-    pub fn mark(&self) -> Option<Mark> {
-        self.state.borrow().own.mark()
+    pub fn mark_to_store(&self) -> Option<StoredMark> {
+        let state = self.state.borrow();
+        Some(StoredMark {
+            mark: state.own.mark()?,
+            is_void: state.verdict.are_marks_void,
+        })
     }
 
     pub fn clear_mark(&self) {
         self.state.borrow_mut().own.clear();
-    }
-
-    /// Whether the leader has found most voters marked.
-    pub fn are_marks_void(&self) -> bool {
-        self.state.borrow().verdict.are_marks_void
     }
 
     /// Gives the next slice a prefix of at least `prefix_bits_min` bits.

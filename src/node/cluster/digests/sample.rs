@@ -108,3 +108,27 @@ impl Mark {
         )
     }
 }
+
+/// What a marked node keeps across a restart. It is encoded as the mark, then 1 if that is void and 0 otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoredMark {
+    pub mark: Mark,
+    /// The leader has found most voters marked.
+    pub is_void: bool,
+}
+
+impl StoredMark {
+    pub fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = self.mark.to_bytes();
+        bytes.push(self.is_void.into());
+        bytes
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Option<StoredMark> {
+        let (is_void, mark) = bytes.split_last()?;
+        Some(StoredMark {
+            mark: Mark::from_bytes(mark)?,
+            is_void: *is_void != 0,
+        })
+    }
+}

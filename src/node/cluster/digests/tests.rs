@@ -22,6 +22,13 @@ fn sample_at(index: u64, value: &str) -> DigestSample {
     }
 }
 
+fn restarted(stored: Option<StoredMark>) -> DigestChecker {
+    DigestChecker::new(
+        1,
+        stored.and_then(|stored| StoredMark::from_bytes(&stored.to_bytes())),
+    )
+}
+
 /// Single-shard nodes, of which the first leads.
 struct Members {
     nodes: Vec<DigestChecker>,
@@ -84,8 +91,8 @@ impl Members {
     fn state_after(&mut self, values: &str) -> String {
         self.sample(ScanOrderRange::ALL, values);
         self.compare();
-        let letter = |node: &DigestChecker| match (node.mark(), node.view().mismatch) {
-            (Some(_), _) if !node.are_marks_void() => 'Q',
+        let letter = |node: &DigestChecker| match (node.mark_to_store(), node.view().mismatch) {
+            (Some(stored), _) if !stored.is_void => 'Q',
             (_, Some(_)) => 'A',
             (_, None) => '.',
         };
@@ -236,6 +243,8 @@ fn void_marks_stay_void_while_a_voter_is_down() {
     assert_eq!(members.state_after("bb"), "AA");
     members.nodes.pop();
     assert_eq!(members.state_after("c"), "A");
+    members.nodes[0] = restarted(members.nodes[0].mark_to_store());
+    assert_eq!(members.state_after("d"), "A");
 }
 
 #[test]
@@ -246,7 +255,7 @@ fn digests_from_before_a_recovery_mark_nobody() {
     ));
     let marked_index = |index| {
         node.add_shard_digest(sample_at(index, "b"), 1);
-        node.mark().map(|mark| mark.logged.index)
+        node.mark_to_store().map(|stored| stored.mark.logged.index)
     };
     assert_eq!(marked_index(1), Some(1));
     node.forget_before(3);
@@ -259,17 +268,14 @@ fn a_single_node_checks_its_replay_against_the_digests_that_it_logged() {
     first_run.add_shard_digest(sample_at(1, "a"), 1);
     let logged = first_run.confirm_alone();
     assert!(!logged.is_empty() && first_run.confirm_alone().is_empty());
-    let replay = |stored: Option<Mark>, value: &str| {
-        let node = DigestChecker::new(
-            1,
-            stored.and_then(|mark| Mark::from_bytes(&mark.to_bytes())),
-        );
+    let replay = |stored: Option<StoredMark>, value: &str| {
+        let node = restarted(stored);
         node.add_shard_digest(sample_at(1, value), 1);
         node.add_logged_digests(&logged);
-        node.mark()
+        node.mark_to_store()
     };
     let mark = replay(None, "b");
-    assert_eq!(mark.map(|mark| mark.found), Some(digest("b")));
+    assert_eq!(mark.map(|stored| stored.mark.found), Some(digest("b")));
     assert_eq!([replay(mark, "b"), replay(mark, "a")], [mark, None]);
 }
 
