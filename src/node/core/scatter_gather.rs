@@ -61,6 +61,9 @@ pub enum CoreRequest {
     SetActiveExpire(bool),
     /// `DEBUG RELOAD`: serialize and reload every value of the shard.
     Reload,
+    /// `DEBUG SPOIL`: change a key of a database without a log entry, to test the detection of a divergence.
+    #[cfg(debug_assertions)]
+    Spoil(usize, Vec<u8>),
     /// Raft core: report this replication id in `INFO replication` from now on.
     ChangeReplicationId(u64),
     /// The core's entries of a command log.

@@ -107,7 +107,10 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
         (b"quicklist-packed-threshold", 3) => check_quicklist_packed_threshold(args.get(2)),
         (b"protocol", 3) => protocol_sample(args.get(2), client.session.protocol),
         #[cfg(debug_assertions)]
-        (b"spoil", 3) => corrupt_key(engine, client, args.get(2)),
+        (b"spoil", 3) => {
+            let query = CoreRequest::Spoil(client.session.db.into(), args.get(2).to_vec());
+            return engine.query_all_cores(client, request.id, query, Continuation::Done);
+        }
         _ => Err(Error::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try DEBUG HELP.",
             args.try_get(1).unwrap_or_default().escape_ascii()
@@ -201,14 +204,4 @@ fn protocol_sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Er
             ));
         }
     })
-}
-
-/// Changes a key on this node only, to test divergence detection.
-#[cfg(debug_assertions)]
-fn corrupt_key(engine: &mut Engine, client: &Client, key: &[u8]) -> Result<Reply<'static>, Error> {
-    let shard = engine.shard.as_mut();
-    let shard = shard.ok_or(Error::from_static("ERR this core has no shard"))?;
-    let mut context = shard.context(client.session.db as usize, 0, false);
-    context.write_handle().set_string(key, b"spoilt");
-    Ok(Reply::Ok)
 }

@@ -130,6 +130,16 @@ impl Engine {
                 let shard = self.shard.as_mut();
                 CoreResponse::Done(shard.map_or(Ok(()), |shard| shard.keyspace_mut().reload()))
             }
+            #[cfg(debug_assertions)]
+            CoreRequest::Spoil(db, key) => {
+                use crate::base::slot::{shard_of, slot_of};
+                let owner = shard_of(slot_of(&key), self.layout.shards);
+                if let Some(shard) = self.shard.as_mut().filter(|shard| shard.id() == owner) {
+                    let mut context = shard.context(db, 0, false);
+                    context.write_handle().set_string(&key, b"spoilt");
+                }
+                CoreResponse::Done(Ok(()))
+            }
             CoreRequest::ChangeReplicationId(id) => {
                 if let Some(raft) = &self.raft {
                     raft.replication_id.set(Some(id));
