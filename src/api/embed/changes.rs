@@ -9,7 +9,8 @@ use crate::base::sync::block_on;
 use crate::features::changes::{ChangeSet, Consumer, Gone};
 
 /// A feed of key changes in Raft log order, created by [`Node::changes`](super::Node::changes). Use it as a blocking
-/// iterator, or await [`Changes::next_set`]. The feed ends when the node stops.
+/// iterator, or await [`Changes::next_set`]. The feed ends when the node stops. It also ends, after a gap, when the
+/// node is quarantined because its data differs from the majority's. Continue on another node then.
 ///
 /// Each item holds the changes made by the log entry at one index. A consumer that stores that index with its results
 /// can resume after it, even after a restart or on another node: indexes are the same on all nodes.
@@ -65,7 +66,7 @@ impl Changes {
         }
     }
 
-    /// Returns the next change set, or `None` once the node has stopped.
+    /// Returns the next change set, or `None` once the feed has ended.
     ///
     /// # Errors
     /// Some changes are missing. The feed resumes after them.

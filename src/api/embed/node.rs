@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use crate::base::error::Fatal;
+use crate::base::error::Unavailable;
 use crate::base::slot::{shard_of, slot_of};
 use crate::command::Spec;
 use crate::data::acl::Users;
@@ -221,13 +222,17 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Command`] if `change-feed-size` is 0, or if `from` belongs to another Raft group, which has split off
-    /// from this node's group. (An index in the feed includes the id of its Raft group.)
+    /// from this node's group. (An index in the feed includes the id of its Raft group.) It has the code
+    /// `CLUSTERDOWN` if this node is quarantined.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
             Error::Command(text.into())
         };
         let changes = self.0.changes.as_ref().ok_or_else(disabled)?;
+        if self.is_quarantined() {
+            return Err(Error::Command(Unavailable::Diverged.to_string()));
+        }
         let group = group_of_position(from);
         if self.0.node_state.is_split_off_group(group) {
             let text =

@@ -45,6 +45,7 @@ pub struct ChangeBuffer {
     last_lost_index: u64,
     last_reported_index: Option<u64>,
     history: LogHistory,
+    is_withheld: bool,
 }
 
 impl ChangeBuffer {
@@ -65,6 +66,7 @@ impl ChangeBuffer {
             last_lost_index: 0,
             last_reported_index: None,
             history: LogHistory::default(),
+            is_withheld: false,
         }
     }
 
@@ -169,6 +171,16 @@ impl ChangeBuffer {
         if history > self.history {
             self.history = history;
             self.report.history_changes.push((index, history));
+        }
+    }
+
+    /// While the node is quarantined, the feed is still written but not served. Shard 0 speaks for the node.
+    pub fn set_withheld(&mut self, is_withheld: bool) {
+        if self.report.shard == 0
+            && std::mem::replace(&mut self.is_withheld, is_withheld) != is_withheld
+        {
+            // The send fails only if the writer has exited.
+            let _ = self.sender.send(WriterMessage::SetWithheld(is_withheld));
         }
     }
 

@@ -19,6 +19,18 @@ pub struct Cursor {
     /// Caches where to continue reading: the feed file, identified by the log index in its name, and a byte offset in
     /// that file.
     pub(super) file_offset: Option<(u64, u64)>,
+    /// The feed has ended for this consumer.
+    pub(super) is_closed: bool,
+}
+
+impl Cursor {
+    /// Ends the feed with a gap, because the changes read so far may be wrong. `end` is the feed's last index.
+    pub(super) fn close(&mut self, end: u64) -> Gone {
+        self.is_closed = true;
+        Gone {
+            first: self.after.unwrap_or(end).saturating_add(1),
+        }
+    }
 }
 
 /// The result of a read, and the cursor for the next one.
@@ -58,7 +70,7 @@ impl Consumer {
         consumer_count.fetch_add(1, Ordering::Relaxed);
         let cursor = Cursor {
             after,
-            file_offset: None,
+            ..Cursor::default()
         };
         let mut consumer = Consumer {
             sender,
@@ -82,7 +94,8 @@ impl Consumer {
         self.pending_response = Some(pending_response);
     }
 
-    /// Polls for the next changes. Only the first result may be empty. Returns `None` once the node has stopped.
+    /// Polls for the next changes. Only the first result may be empty. Returns `None` once the node has stopped or
+    /// been quarantined.
     ///
     /// # Errors
     /// Some changes are missing. The next call resumes after the gap.

@@ -458,7 +458,7 @@ mod tests {
     fn cursor_after(after: u64) -> Cursor {
         Cursor {
             after: Some(after),
-            file_offset: None,
+            ..Cursor::default()
         }
     }
 

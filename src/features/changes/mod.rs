@@ -35,6 +35,7 @@
 //!   So is one that resumes from a position before a forced recovery.
 //! - At startup, a node truncates the feed and writes it again as it replays its log. So the files never keep the
 //!   changes of log entries that were lost in a crash.
+//! - A quarantined node serves no changes. It tells each consumer of a gap, and ends its feed.
 //! - No core waits for the writer thread. If the writer's queue is full, changes are dropped, and all consumers are
 //!   told of the gap.
 //! - A slow consumer causes no buffering or backpressure, because it reads from the files.

@@ -23,6 +23,7 @@ const FSYNC_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum WriterMessage {
     Report(ShardReport),
     Request(FeedRequest),
+    SetWithheld(bool),
     Shutdown,
 }
 
@@ -51,6 +52,7 @@ impl FeedWriter {
             has_resumed_files: false,
             last_lost_index: 0,
             has_io_error: false,
+            is_withheld: false,
             queued_bytes: queued_bytes.clone(),
         };
         let builder = std::thread::Builder::new().name("changes".into());
@@ -103,6 +105,8 @@ struct WriterThread {
     last_lost_index: u64,
     /// The last call of `write_and_respond` failed with an I/O error.
     has_io_error: bool,
+    /// The node is quarantined, so its changes may be wrong.
+    is_withheld: bool,
     queued_bytes: Arc<AtomicUsize>,
 }
 
@@ -121,6 +125,9 @@ impl WriterThread {
                                 let now = self.merger.min_reported_index();
                                 *after = after.or(now.map(|now| self.timeline.position(now)));
                                 self.pending_requests.push(request);
+                            }
+                            WriterMessage::SetWithheld(is_withheld) => {
+                                self.is_withheld = is_withheld
                             }
                             WriterMessage::Shutdown => is_shutdown = true,
                         }
@@ -199,10 +206,13 @@ impl WriterThread {
     /// Responds to the consumers' requests. A request that may wait stays queued while there are no changes for it.
     fn respond(&mut self) {
         for mut request in std::mem::take(&mut self.pending_requests) {
-            if request.response.is_canceled() {
+            if request.response.is_canceled() || request.cursor.is_closed {
                 continue;
             }
-            let result = self.files.read(&mut request.cursor);
+            let result = match self.is_withheld {
+                true => Err(request.cursor.close(self.files.last_covered_index())),
+                false => self.files.read(&mut request.cursor),
+            };
             if request.may_wait && matches!(&result, Ok(sets) if sets.is_empty()) {
                 self.pending_requests.push(request);
                 continue;

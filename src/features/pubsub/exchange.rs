@@ -288,6 +288,10 @@ impl PubSub {
         self.disconnect(self.subscriptions.subscribers_affected_by_gap(gap));
     }
 
+    pub fn disconnect_all_subscribers(&mut self) {
+        self.disconnect_affected_subscribers(&Gap::all_channels());
+    }
+
     /// Called when notifications of another Raft group may be missing.
     pub fn disconnect_notification_subscribers(&mut self) {
         if self.has_notification_subscribers() {

@@ -481,13 +481,25 @@ impl Engine {
             return;
         }
         raft.last_broadcast_fresh_as_of_ms.set(fresh_ms);
+        self.on_status_change();
+        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
+            let message = Message::Status(self.status.clone());
+            self.outbox.mailbox.mesh.send(core, message);
+        }
+    }
+
+    pub(in crate::node) fn on_status_change(&mut self) {
         self.admission
             .oom
             .on_status_change(&self.status, &self.memory);
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
-        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
-            let message = Message::Status(self.status.clone());
-            self.outbox.mailbox.mesh.send(core, message);
+        // Notifications, scripts' messages and the change feed come from this node's data.
+        let is_quarantined = self.is_quarantined();
+        if is_quarantined {
+            self.outbox.pubsub.disconnect_all_subscribers();
+        }
+        if let Some(change_buffer) = &mut self.outbox.change_buffer {
+            change_buffer.set_withheld(is_quarantined);
         }
     }
 

@@ -22,7 +22,6 @@ use crate::node::order::proxy::{ProxyReplies, commands_with_callers};
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
-use crate::node::raft_status::NodeStatus;
 use crate::shard::{
     BatchOrigin, Caller, Delivery, Host, REMOTE_ORIGIN_CORE, Shard, ShardMessage, UnblockReason,
 };
@@ -286,7 +285,10 @@ impl Engine {
             Message::ReplayApplied => self.on_replay_applied(),
             Message::CaughtUp => self.user_source.on_first_read_index(),
             Message::StartServing => self.startup.start_serving(),
-            Message::Status(status) => self.on_status(status),
+            Message::Status(status) => {
+                self.status = status;
+                self.on_status_change();
+            }
             Message::Forward(forwards, overdue) => self.queue_forwards(forwards, overdue),
             Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),
             Message::Scope(message) => self.on_scope_message(*message),
@@ -390,24 +392,18 @@ impl Engine {
         }
     }
 
-    fn on_status(&mut self, status: NodeStatus) {
-        self.status = status;
-        self.admission
-            .oom
-            .on_status_change(&self.status, &self.memory);
-        self.outbox.pubsub.set_has_peers(self.has_other_nodes());
-    }
-
     /// Whether `request` needs this core's keyspace while it is lent to another shard for a multi-shard command.
     fn must_postpone(&self, request: &CoreRequest) -> bool {
-        self.shard.as_ref().is_some_and(Shard::is_keyspace_lent)
-            && matches!(
-                request,
-                CoreRequest::Report
-                    | CoreRequest::ReportWithoutCommandStats
-                    | CoreRequest::ResetStats
-                    | CoreRequest::Reload
-            )
+        let needs_keyspace = match request {
+            CoreRequest::Report
+            | CoreRequest::ReportWithoutCommandStats
+            | CoreRequest::ResetStats
+            | CoreRequest::Reload => true,
+            #[cfg(debug_assertions)]
+            CoreRequest::Spoil(..) => true,
+            _ => false,
+        };
+        needs_keyspace && self.shard.as_ref().is_some_and(Shard::is_keyspace_lent)
     }
 
     fn deliver(&mut self, delivery: Arc<Delivery>, clients: &mut impl Clients) {

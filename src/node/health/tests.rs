@@ -88,6 +88,7 @@ fn each_self_reported_fault_is_one_problem() {
     for (id, field, kind) in [
         (1, "log_failure:disk full", "leader_cannot_write"),
         (1, "node_disk_stalled:1", "leader_cannot_write"),
+        (1, "raft_quarantined:1", "leader_diverged"),
         (1, "node_memory_full:1", "memory_full"),
         (1, "node_bootstrapping:1", "forming"),
         (1, "node_lock_holders:8192", "slots_locked"),

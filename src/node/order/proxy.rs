@@ -1,9 +1,9 @@
 //! Proxying: the leader serves the clients of a follower that cannot serve them itself.
 //!
-//! A follower normally replies from its own shards as it applies the log. With a full disk it applies nothing new, and
-//! after an outage it has a long backlog, and in quarantine its data is wrong. It then sends its clients' requests to the leader, one RPC (*call*) at a
-//! time, and relays the replies. This module chooses the batches, `sender` tracks the call, and `proxied` is the
-//! leader's side. A *batch* is one core's commands from one event loop iteration.
+//! A follower normally replies from its own shards as it applies the log. With a full disk it applies nothing new, after
+//! an outage it has a long backlog, and in quarantine its data is wrong. It then sends its clients' requests to the
+//! leader, one RPC (*call*) at a time, and relays the replies. This module chooses the batches, `sender` tracks the
+//! call, and `proxied` is the leader's side. A *batch* is one core's commands from one event loop iteration.
 //!
 //! Two kinds of command are not proxied, and get the error for this node's degraded state: blocking commands, because a
 //! blocked client must be registered on its own node's shards; and the reads of clients with `CLIENT TRACKING`, because

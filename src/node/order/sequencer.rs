@@ -358,6 +358,10 @@ impl Sequencer {
         must_proxy(state.raft_status.role, state.degraded_reason.as_ref())
     }
 
+    pub fn is_quarantined(&self) -> bool {
+        self.state.borrow().is_quarantined()
+    }
+
     /// Whether a proposal is in flight.
     pub fn is_proposing(&self) -> bool {
         !self.state.borrow().proposals.is_empty()

@@ -2,6 +2,7 @@
 //! state. This file supplies the node services that they need: error statistics, the Raft log, and scatter-gather
 //! requests to other cores.
 
+use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
 use crate::features::pubsub::{
@@ -86,6 +87,9 @@ fn subscribe(
     request: Request<'_>,
     kind: SubscriptionKind,
 ) -> Flow {
+    if engine.is_quarantined() {
+        return engine.refuse(client, Unavailable::Diverged.into());
+    }
     let mut names = request.args.iter_from(1);
     if client.is_idle()
         && names.any(|name| may_match_keyspace_notifications(kind, name))

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use quorate::base::limits::DIGEST_SWEEP_MS_MIN;
 
+use crate::api::http::{EventStream, HttpClient};
 use crate::kit::{
-    Cluster, Server, Value, bulk, command, eventually, field, format_reply, integer, ok,
+    Cluster, Server, Value, bulk, command, eventually, field, format_reply, free_port, integer, ok,
 };
 
 fn start_cluster() -> Cluster {
@@ -181,6 +182,70 @@ fn a_quarantine_ends_blocked_reads_and_a_forced_recovery_ends_the_quarantine() {
     for node in 0..3 {
         assert_eq!(cluster.raft_field(node, "raft_digest_alarm"), "0");
         assert_eq!(cluster.connect(node).run("GET a"), kept);
+    }
+}
+
+#[test]
+fn a_quarantine_ends_subscriptions_caches_and_the_change_feed() {
+    // With one core, the core that runs Raft also holds the clients and the shard.
+    for cores in [1, 4] {
+        let mut cluster =
+            Cluster::on_loopback(3, &["--change-feed-size", "1mb"]).with_cores(&[2, 3, cores]);
+        cluster.bootstrap(2);
+        let http = HttpClient::in_namespace_of(&cluster.endpoint(2), free_port());
+        cluster.start(
+            2,
+            &[
+                "--join",
+                &cluster.address(0),
+                "--http-port",
+                &http.port.to_string(),
+            ],
+        );
+        cluster.await_writable_voters(3);
+        let subscribers = ["SUBSCRIBE a", "PSUBSCRIBE __key*", "SSUBSCRIBE a"].map(|line| {
+            let mut subscriber = cluster.connect(2);
+            assert!(format_reply(&subscriber.run(line)).contains("subscribe"));
+            subscriber
+        });
+        let mut cache = cluster.connect(2);
+        cache
+            .pipeline(&["HELLO 3", "CLIENT TRACKING ON", "GET cached"])
+            .unwrap();
+        let mut feed = EventStream::open(&http, "/v1/changes");
+
+        assert_eq!(cluster.connect(2).run("DEBUG SPOIL a"), ok());
+        await_field(&cluster, "raft_quarantined", only(2));
+        for mut subscriber in subscribers {
+            assert_eq!(subscriber.read_to_end().unwrap(), b"");
+        }
+        assert!(
+            cluster
+                .connect(2)
+                .run("SUBSCRIBE a")
+                .is_error("CLUSTERDOWN this node's data differs")
+        );
+        assert_eq!(format_reply(&cache.reply().unwrap()), ">[invalidate nil]");
+        while feed.next().0 != "gone" {}
+        feed.expect_end();
+        eventually("the refusal of the feed", || {
+            http.request("GET /v1/changes").status == 503
+        });
+
+        assert_eq!(cluster.connect(0).run("SET a right"), ok());
+        // A digest from before that write may mark the node again.
+        let repaired = cluster.raft_number(0, "raft_applied_index");
+        eventually("a digest after the write", || {
+            cluster.try_run(0, "INCR writes");
+            cluster.raft_number(2, "raft_digest_agreed_index") > repaired
+        });
+        assert_eq!(cluster.connect(2).run("RAFT CLEARALARM"), ok());
+        eventually("the end of the quarantine", || {
+            http.probe("/readyz").status == 200
+        });
+        let mut feed = EventStream::open(&http, "/v1/changes");
+        assert_eq!(cluster.connect(0).run("DEL a"), integer(1));
+        while feed.next().2["changes"][0]["event"] != "del" {}
     }
 }
 

@@ -3,8 +3,8 @@
 
 use super::moves::{move_slots, two_groups};
 use super::scope::{CLUSTER_SCOPE, expect_next};
-use super::{await_groups, await_reply, expect_replies, split_off};
-use crate::kit::{Cluster, Connection, format_reply};
+use super::{await_groups, await_reply, expect_replies, group_nodes, split_off};
+use crate::kit::{Cluster, Connection, eventually, format_reply};
 
 fn tracking(cluster: &Cluster, node: usize, options: &str) -> Connection {
     let mut connection = cluster.connect(node);
@@ -186,4 +186,30 @@ fn clients_learn_that_they_may_have_missed_events() {
         .unwrap();
     assert_eq!(after_restart.read_to_end().unwrap(), b"");
     assert_eq!(format_reply(&unrelated.run("PING")), "[pong ]");
+}
+
+#[test]
+fn a_quarantined_node_is_no_source_of_notifications() {
+    let mut cluster = Cluster::on_loopback(6, CLUSTER_SCOPE);
+    let [low, high] = two_groups(&mut cluster);
+    let is_leader = |node: &usize| cluster.raft_field(*node, "raft_role") == "leader";
+    let source = cluster.poll_until_some("a leader", |cluster| {
+        group_nodes(cluster, 8192).into_iter().find(is_leader)
+    });
+    let mut writer = cluster.connect(low);
+    expect_replies(
+        &mut writer,
+        &[("CONFIG SET notify-keyspace-events KA", "OK")],
+    );
+    let mut first = subscriber(&cluster, low, "__keyspace@0__:a");
+    expect_replies(&mut cluster.connect(source), &[("DEBUG SPOIL a", "OK")]);
+    eventually("the quarantine", || {
+        cluster.try_run(high, "INCR d");
+        cluster.raft_field(source, "raft_quarantined") == "1"
+    });
+    assert_eq!(first.read_to_end().unwrap(), b"");
+    let mut second = subscriber(&cluster, low, "__keyspace@0__:a");
+    // The quarantined node has this key, and so reports no event for it.
+    await_reply(&cluster, low, "SET a 1 NX", "OK");
+    expect_next(&mut second, &["[message __keyspace@0__:a set]"]);
 }

@@ -3,6 +3,7 @@
 //! While a node has clients that need an [`EventKind`], it long-polls one member of each group for it (`listener.rs`).
 //! That member, the *source*, records the events as it applies its log, and queues them until the next poll acknowledges
 //! them (`source.rs`). Any replica can be the source, so a stream survives elections and broken connections.
+//! A quarantined replica ends its streams.
 //!
 //! Invariants
 //! - A stream delivers every event after its first response, once, and those of one key in log order.

@@ -126,7 +126,7 @@ impl Groups {
         self.event_source.borrow_mut().push(kind, batch);
     }
 
-    /// Ends all streams, because this node has skipped log entries.
+    /// Ends all streams, because this node has skipped log entries or is quarantined.
     pub fn end_event_streams(&self) {
         self.event_source.borrow_mut().streams.clear();
     }
@@ -142,6 +142,9 @@ impl Groups {
         });
         let response = async move {
             net::with_timeout(Duration::from_millis(EVENT_POLL_MS), is_due?).await;
+            if self.rpc().sequencer.is_quarantined() {
+                self.end_event_streams();
+            }
             let is_up_to_date = self.group().has_quorum() && !self.rpc().sequencer.is_proxying();
             let source = self.event_source.borrow();
             Some(source.streams.get(&poll?.stream)?.response(is_up_to_date))

@@ -1,6 +1,6 @@
 //! The change feed (the stream of key changes) over HTTP.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
@@ -35,6 +35,12 @@ impl EventStream {
                 _ => {}
             }
         }
+    }
+
+    pub fn expect_end(mut self) {
+        let mut rest = String::new();
+        self.0.read_to_string(&mut rest).unwrap();
+        assert!(!rest.contains("event:"), "{rest}");
     }
 
     /// Reads changes, each with its log index, up to and including a change of the key `last`.
