@@ -3,6 +3,7 @@
 use crate::base::error::Unavailable;
 use crate::base::limits::{DIFF_KEYS_DEFAULT, DIFF_KEYS_MAX};
 use crate::base::slot::{Placement, SLOTS, shard_of, slot_of};
+use crate::catalog::version;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::net::resp::{Error, Protocol, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
@@ -252,7 +253,7 @@ pub(super) fn spawn_move_command(
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: scans the selected database, once the
-/// connection's pending writes have completed.
+/// connection's pending writes have completed. The leader does that unless the connection may read this node's state.
 fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let numbers: Option<Vec<i64>> = args.iter_from(2).map(parse_int).collect();
@@ -274,15 +275,23 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     if client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }
-    if engine.answers_for_other_groups(client) {
+    let is_local_enough = engine.allows_local_reads(client)
+        || engine
+            .catalog
+            .is_eventually_consistent(client.session.db.into());
+    if !is_local_enough && !engine.catalog.is_initialized() {
+        return engine.refuse(client, Unavailable::Loading.into());
+    }
+    // Leaders of earlier versions cannot scan a slot.
+    let needs_leader = !is_local_enough
+        && engine.slots().contains(slot as u16)
+        && engine.catalog.version() >= version::THIRD;
+    if needs_leader || engine.answers_for_other_groups(client) {
         if engine.must_wait_to_forward(client, Placement::AllSlots) {
             return Flow::Retry;
         }
         engine.forward(client, request, Placement::AllSlots, (false, None));
         return Flow::Continue;
-    }
-    if engine.status.degraded.is_quarantined {
-        return engine.refuse(client, Unavailable::Diverged.into());
     }
     let core_request = CoreRequest::SlotKeys {
         db: client.session.db,

@@ -205,3 +205,23 @@ fn cluster_links_and_replicas_list_the_members() {
         assert_eq!(replicas.elements().len(), 2);
     }
 }
+
+#[test]
+fn the_keys_of_a_slot_include_every_acknowledged_write_on_every_node() {
+    let cluster = Cluster::start_three_nodes(&[]);
+    let mut connections = [0, 1, 2].map(|node| cluster.connect(node));
+    for count in 1..=60 {
+        let node = count as usize % 3;
+        assert_eq!(connections[node].run(&format!("SET {{a}}{count} 1")), ok());
+        let replies = connections[(node + 1) % 3].pipeline(&[
+            "CLUSTER COUNTKEYSINSLOT 15495",
+            "CLUSTER GETKEYSINSLOT 15495 50",
+            "CLUSTER GETKEYSINSLOT 15495 0",
+            "CLUSTER COUNTKEYSINSLOT 0",
+        ]);
+        let replies = replies.unwrap();
+        assert_eq!(replies[0].int(), count);
+        assert_eq!(replies[1].elements().len() as i64, count.min(50));
+        assert!(replies[2].elements().is_empty() && replies[3].int() == 0);
+    }
+}

@@ -74,6 +74,8 @@ fn a_diverged_leader_steps_down_and_serves_the_data_of_the_majority() {
             bulk("right")
         );
     }
+    assert_eq!(client.run("DEBUG SPOIL {a}extra"), ok());
+    assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 15495"), integer(1));
     assert_eq!(client.run("APPEND a !"), integer(6));
     let mut replica = cluster.connect(odd);
     assert_eq!(replica.run("REPLCONF capa eof"), ok());

@@ -72,6 +72,7 @@ fn expect_rejections(cluster: &Cluster, node: usize, name: &str) {
         "MSET cut 4 also 4",
         "GET known",
         "WITH CONSISTENCY linearizable GET known",
+        "CLUSTER COUNTKEYSINSLOT 0",
         // Without a quorum, the node cannot guarantee a staleness bound either.
         "WITH CONSISTENCY bounded 100 GET known",
         "MGET known other",

@@ -1,5 +1,6 @@
 //! Runs a keyspace-wide command in all groups, under `keyspace-scope cluster`. Each group gets a *part*
-//! (`command/fan_out.rs`) through the forwarder, and `commands.rs` combines the results.
+//! (`command/fan_out.rs`) through the forwarder, and `commands.rs` combines the results. Under either scope, it also
+//! reads the keys of one slot from their leader.
 //!
 //! Invariant: every slot is covered exactly once, or the command fails. The parts in flight name disjoint slots, each
 //! reply says which of them it has covered, and only the others are requested again. So an outdated map of the groups
