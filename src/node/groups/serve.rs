@@ -47,6 +47,7 @@ impl Groups {
         let Some([_, _, is_shared]) = header
             .filter(is_local_group)
             .filter(|_| self.is_leader_with_quorum() && self.awaited_split().is_none())
+            .filter(|_| !self.rpc().sequencer.is_quarantined())
             .filter(|_| id.is_none_or(|id| self.rpc().may_accept_call(&id)))
             .copied()
         else {
