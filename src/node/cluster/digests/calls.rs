@@ -19,7 +19,7 @@ use crate::raft::response::{OK, error, parse_ok};
 use crate::raft::{Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::net;
 
-use super::comparison::MemberDigests;
+use super::comparison::{DataMembers, MemberDigests};
 use super::sample::{DIGEST_VERSION, DigestSample, Mark, decode_samples};
 use super::{DigestChecker, Verdict};
 
@@ -174,10 +174,13 @@ impl DigestPeers {
         });
         // Before cluster version 4 nobody can be marked, so no majority decides a mismatch.
         let voters = match logs_digests {
-            true => with_data.filter(|one| one.is_voter).count(),
+            true => with_data.clone().filter(|one| one.is_voter).count(),
             false => usize::MAX,
         };
-        let confirmed = self.digests.finish_comparison(local, peers, voters);
+        let all = with_data.count();
+        let confirmed = self
+            .digests
+            .finish_comparison(local, peers, DataMembers { voters, all });
         if !confirmed.is_empty() && self.group.is_leader() {
             self.sequencer.log_digests(&confirmed);
         }

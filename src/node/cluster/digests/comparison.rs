@@ -12,6 +12,13 @@ pub struct MemberDigests {
     pub samples: Vec<DigestSample>,
 }
 
+/// The numbers of members with data, including any that have not reported.
+#[derive(Clone, Copy)]
+pub(super) struct DataMembers {
+    pub voters: usize,
+    pub all: usize,
+}
+
 /// The result for one sample.
 pub(super) struct Comparison {
     /// The sample that a majority of the voters with data has.
@@ -60,6 +67,26 @@ pub(super) fn compare(
         is_unanimous: are_equal && found.len() >= 2 && found.len() == unmarked.count(),
         mismatch: (!are_equal).then(describe),
     }
+}
+
+/// Whether most voters or most members are marked. One that has not reported does not end that, or stopping it would
+/// turn a false alarm into a quarantine.
+pub(super) fn are_marks_void(
+    members: &[MemberDigests],
+    counts: DataMembers,
+    were_void: bool,
+) -> bool {
+    let is_majority_marked = |total: usize, is_counted: fn(&&MemberDigests) -> bool| {
+        let reported = members.iter().filter(is_counted);
+        let absent = match were_void {
+            true => total.saturating_sub(reported.clone().count()),
+            false => 0,
+        };
+        reported.filter(|member| member.mark.is_some()).count() + absent > total / 2
+    };
+    members.iter().any(|member| member.mark.is_some())
+        && (is_majority_marked(counts.voters, |member| member.is_voter)
+            || is_majority_marked(counts.all, |_| true))
 }
 
 /// Names the marked members and the others. `None` if none is marked.

@@ -15,8 +15,8 @@
 //! - A shard spends about `DIGEST_SLICE_US` at most on a slice, at most ten times a second, which is less than half a
 //!   percent of its CPU time. A large value is hashed only partially, a different portion in each sweep.
 //! - No sweep starts without a write since the last one started, or an alarm, so an idle cluster writes nothing.
-//! - Marks are *void* while most voters with data have one, as a marked single node does. The alarm stays, but a fault
-//!   in the digests cannot stop the service.
+//! - Marks are *void* while most voters with data have one, as a marked single node does, or most members with data.
+//!   The alarm stays, but a fault in the digests cannot stop the service, and a lone voter cannot outvote its learners.
 //! - The alarm lasts as long as a reachable member is marked, and a dispute until a whole sweep finds all equal.
 //! - A mark survives a restart, and so does its being void. It ends when the node's data is replaced, when a replay
 //!   computes the logged digest, by a forced recovery, or by `RAFT CLEARALARM`. A clean sweep does not end it: that
@@ -45,7 +45,7 @@ use crate::base::limits::DIGEST_COMPARE_MS;
 use crate::data::keyspace::ScanOrderRange;
 
 use super::view::DigestView;
-use comparison::{MemberDigests, compare, describe_marks};
+use comparison::{DataMembers, MemberDigests, are_marks_void, compare, describe_marks};
 use listings::Listings;
 use sweep::Sweep;
 
@@ -181,15 +181,15 @@ impl DigestChecker {
         let local = state.local_digests("this node".into(), true, index);
         // There is nobody left to dispute with.
         state.verdict.is_disputed = false;
-        state.judge(&[local], 1)
+        state.judge(&[local], DataMembers { voters: 1, all: 1 })
     }
 
-    /// Ends a comparison, and returns the newly confirmed samples, encoded for the log. `voters` counts those with data.
+    /// Ends a comparison, and returns the newly confirmed samples, encoded for the log.
     fn finish_comparison(
         &self,
         (name, is_voter): (String, bool),
         mut peers: Vec<MemberDigests>,
-        voters: usize,
+        counts: DataMembers,
     ) -> Vec<u8> {
         let mut state = self.state.borrow_mut();
         state.is_comparing = false;
@@ -197,7 +197,7 @@ impl DigestChecker {
             0,
             state.local_digests(name, is_voter, state.compared_index()),
         );
-        state.judge(&peers, voters)
+        state.judge(&peers, counts)
     }
 
     /// This node's digest of `slice`, if one was taken after log index `index`.
@@ -240,14 +240,14 @@ impl DigestState {
     }
 
     /// `members` starts with this node.
-    fn judge(&mut self, members: &[MemberDigests], voters: usize) -> Vec<u8> {
+    fn judge(&mut self, members: &[MemberDigests], counts: DataMembers) -> Vec<u8> {
         let (mut verdict, mut confirmed) = (self.verdict.clone(), Vec::new());
         let mut dispute = verdict
             .is_disputed
             .then(|| self.dispute.take().unwrap_or_default());
         let mut mismatch = None;
         for sample in &members[0].samples {
-            let comparison = compare(sample, members, voters);
+            let comparison = compare(sample, members, counts.voters);
             if comparison.is_unanimous {
                 verdict.agreed_index = Some(sample.index);
             }
@@ -274,13 +274,7 @@ impl DigestState {
             }
         }
         let marked = members.iter().filter(|member| member.mark.is_some());
-        let mut marked_voters = marked.clone().filter(|member| member.is_voter).count();
-        // A voter that has not reported changes nothing, or stopping one would turn a false alarm into a quarantine.
-        if verdict.are_marks_void {
-            marked_voters +=
-                voters.saturating_sub(members.iter().filter(|member| member.is_voter).count());
-        }
-        verdict.are_marks_void = 2 * marked_voters > voters && marked.clone().next().is_some();
+        verdict.are_marks_void = are_marks_void(members, counts, verdict.are_marks_void);
         verdict.is_disputed = dispute.is_some();
         let disputed = verdict.alarm.take().filter(|_| verdict.is_disputed);
         verdict.alarm = describe_marks(members).or(disputed).or(mismatch);

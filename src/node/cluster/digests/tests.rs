@@ -79,8 +79,11 @@ impl Members {
                 }
             };
             let peers = (1..self.nodes.len()).map(ask).collect();
-            let confirmed =
-                self.nodes[0].finish_comparison(("n0".into(), true), peers, self.voters);
+            let counts = DataMembers {
+                voters: self.voters,
+                all: self.nodes.len().max(self.voters),
+            };
+            let confirmed = self.nodes[0].finish_comparison(("n0".into(), true), peers, counts);
             self.nodes
                 .iter()
                 .for_each(|node| node.add_logged_digests(&confirmed));
@@ -230,6 +233,15 @@ fn marks_are_void_if_most_voters_replay_the_log_differently() {
     );
     members.nodes[1].clear_mark();
     assert_eq!(members.state_after("ddd"), "AAQ");
+}
+
+#[test]
+fn a_lone_voter_does_not_quarantine_most_members() {
+    for (values, expected) in [("abb", "AAA"), ("aab", "AAQ")] {
+        let mut members = Members::new(3);
+        members.voters = 1;
+        assert_eq!(members.state_after(values), expected);
+    }
 }
 
 #[test]
