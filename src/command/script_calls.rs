@@ -14,6 +14,7 @@ use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, parse_int};
 use super::access::takes_value_for_get_option;
 use super::context::Context;
 use super::eventual::eventual_db_error;
+use super::families::keys::reads_access_clock;
 use super::families::pubsub::{Fanout, SPUBLISH_ID};
 use super::introspect::command_under;
 use super::levels::parse_with_prefix_under;
@@ -289,8 +290,8 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     #[inline]
     fn run_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Reply<'static> {
         let context = &mut *self.context;
-        self.has_read_access_clock |= matches!(spec.name, "object|freq" | "object|idletime")
-            && context.local_shard().is_none();
+        self.has_read_access_clock |=
+            reads_access_clock(spec, context) && context.local_shard().is_none();
         context.may_caller_write = !self.is_read_only && !self.has_read_access_clock;
         (context.in_script, context.sink.scanned_units) = (true, 0);
         context.reply_bytes_max = self.data_growth.limit();

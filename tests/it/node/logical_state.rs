@@ -94,6 +94,22 @@ fn a_script_can_read_an_access_clock_but_not_write_after_it() {
     ]);
     assert!(refusal.is_error("ERR a script cannot write"), "{refusal:?}");
     assert_eq!(client.run("GET key"), bulk("1"));
+
+    // Without the matching policy, every node returns the same error.
+    for (policy, name) in [
+        ("allkeys-lru", "FREQ"),
+        ("allkeys-lfu", "IDLETIME"),
+        ("noeviction", "IDLETIME"),
+    ] {
+        assert_eq!(
+            client.run(&format!("CONFIG SET maxmemory-policy {policy}")),
+            ok()
+        );
+        let script =
+            "return redis.call('SET', KEYS[1], redis.pcall('OBJECT', ARGV[1], KEYS[1]).err)";
+        assert_eq!(client.call(&["EVAL", script, "1", "key", name]), ok());
+        assert!(client.run("GET key").text().contains("tracked"));
+    }
 }
 
 /// Logged scripts replay by the scan order, so no release may change it.

@@ -19,6 +19,7 @@ mod specs;
 mod ttl;
 
 pub(in crate::command) use dump::{dump_payload_as, write_restore_mutation};
+pub use object::reads_access_clock;
 pub(in crate::command) use scan::{ScanOptions, combine_scan_parts, random_entry};
 pub use scan::{cursor_at, merge_scan_parts, position_of_cursor};
 pub use shard_scan::{shard_for_cursor, spec_at_version};

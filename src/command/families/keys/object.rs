@@ -122,24 +122,37 @@ pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     })
 }
 
+/// Whether `spec` replies with an access clock. Without the matching policy, its reply is the same on every node.
+pub fn reads_access_clock(spec: &Spec, context: &Context<'_>) -> bool {
+    let needed = match spec.name {
+        "object|idletime" => EvictionOrder::LeastRecentlyUsed,
+        "object|freq" => EvictionOrder::LeastFrequentlyUsed,
+        _ => return false,
+    };
+    let policy = context.catalog.eviction().policy;
+    policy.is_some_and(|policy| policy.order == needed)
+}
+
 pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (now_ms, policy) = (context.now_ms, context.catalog.eviction().policy);
     let eviction_order = policy.map(|policy| policy.order);
-    let inspector = context.require_local_shard()?.database.inspector();
-    reply_for_key(context, args, |entry| {
-        match (eviction_order, inspector.clock(entry)) {
-            (Some(EvictionOrder::LeastRecentlyUsed), clock) => {
-                let idle_s = clock.map_or(0, |clock| clock.idle_s(now_ms));
-                Ok(Reply::Int(idle_s as i64))
-            }
-            (Some(EvictionOrder::LeastFrequentlyUsed), _) => Err(Error::from_static(
-                "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
-             switching between policies at runtime LRU and LFU data will take some time to adjust.",
-            )),
-            _ => Err(Error::from_static(
-                "ERR idle time is tracked while maxmemory-policy is allkeys-lru or volatile-lru",
-            )),
+    let inspector = context
+        .require_local_shard()
+        .map(|shard| shard.database.inspector());
+    reply_for_key(context, args, |entry| match eviction_order {
+        Some(EvictionOrder::LeastRecentlyUsed) => {
+            let idle_s = inspector?
+                .clock(entry)
+                .map_or(0, |clock| clock.idle_s(now_ms));
+            Ok(Reply::Int(idle_s as i64))
         }
+        Some(EvictionOrder::LeastFrequentlyUsed) => Err(Error::from_static(
+            "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
+             switching between policies at runtime LRU and LFU data will take some time to adjust.",
+        )),
+        _ => Err(Error::from_static(
+            "ERR idle time is tracked while maxmemory-policy is allkeys-lru or volatile-lru",
+        )),
     })
 }
 
@@ -147,13 +160,15 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let now_ms = context.now_ms;
     let eviction = *context.catalog.eviction();
     let eviction_order = eviction.policy.map(|policy| policy.order);
-    let inspector = context.require_local_shard()?.database.inspector();
+    let inspector = context
+        .require_local_shard()
+        .map(|shard| shard.database.inspector());
     reply_for_key(context, args, |entry| {
         if eviction_order == Some(EvictionOrder::LeastFrequentlyUsed) {
             let frequency =
                 |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
             return Ok(Reply::Int(
-                inspector.clock(entry).map_or(0, frequency).into(),
+                inspector?.clock(entry).map_or(0, frequency).into(),
             ));
         }
         Err(Error::from_static(
