@@ -275,6 +275,9 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     if client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }
+    if engine.admission.is_witness() && !engine.answers_for_other_groups(client) {
+        return engine.refuse(client, Unavailable::Witness.into());
+    }
     let is_local_enough = engine.allows_local_reads(client)
         || engine
             .catalog

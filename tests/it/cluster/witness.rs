@@ -150,6 +150,10 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
         ("SET a 1", "MOVED 15495 "),
         ("WATCH a", "MOVED 15495 "),
         ("DBSIZE", "CLUSTERDOWN this node is a witness"),
+        (
+            "CLUSTER COUNTKEYSINSLOT 0",
+            "CLUSTERDOWN this node is a witness",
+        ),
         ("FLUSHALL", "CLUSTERDOWN this node is a witness"),
         ("EVAL return(1) 0", "CLUSTERDOWN this node is a witness"),
         (
