@@ -171,11 +171,13 @@ fn the_minority_is_quarantined_until_its_data_is_replaced() {
 
 #[test]
 fn learners_are_judged_but_do_not_count() {
-    let mut members = Members {
-        voters: 1,
-        ..Members::new(3)
-    };
-    assert_eq!(members.state_after("abb"), "AQQ");
+    for (values, expected) in [("aab", "AAQ"), ("abb", "AAA")] {
+        let mut members = Members {
+            voters: 2,
+            ..Members::new(3)
+        };
+        assert_eq!(members.state_after(values), expected);
+    }
 }
 
 #[test]
