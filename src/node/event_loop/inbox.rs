@@ -22,6 +22,7 @@ use crate::node::order::proxy::{ProxyReplies, commands_with_callers};
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
+use crate::node::raft_status::NodeStatus;
 use crate::shard::{
     BatchOrigin, Caller, Delivery, Host, REMOTE_ORIGIN_CORE, Shard, ShardMessage, UnblockReason,
 };
@@ -285,10 +286,7 @@ impl Engine {
             Message::ReplayApplied => self.on_replay_applied(),
             Message::CaughtUp => self.user_source.on_first_read_index(),
             Message::StartServing => self.startup.start_serving(),
-            Message::Status(status) => {
-                self.status = status;
-                self.on_status_change();
-            }
+            Message::Status(status) => self.on_status(status),
             Message::Forward(forwards, overdue) => self.queue_forwards(forwards, overdue),
             Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),
             Message::Scope(message) => self.on_scope_message(*message),
@@ -390,6 +388,11 @@ impl Engine {
         if self.raft.as_ref().is_some_and(RaftCore::on_shard_recovered) {
             self.serve_when_ready();
         }
+    }
+
+    fn on_status(&mut self, status: NodeStatus) {
+        self.status = status;
+        self.on_status_change();
     }
 
     /// Whether `request` needs this core's keyspace while it is lent to another shard for a multi-shard command.
