@@ -69,8 +69,8 @@ pub(super) fn compare(
     }
 }
 
-/// Whether most voters or most members are marked. One that has not reported does not end that, or stopping it would
-/// turn a false alarm into a quarantine.
+/// Whether most voters are marked, or most members against a lone voter, whose digests nobody has confirmed. A member
+/// that has not reported does not end that, or stopping it would turn a false alarm into a quarantine.
 pub(super) fn are_marks_void(
     members: &[MemberDigests],
     counts: DataMembers,
@@ -86,7 +86,7 @@ pub(super) fn are_marks_void(
     };
     members.iter().any(|member| member.mark.is_some())
         && (is_majority_marked(counts.voters, |member| member.is_voter)
-            || is_majority_marked(counts.all, |_| true))
+            || counts.voters == 1 && is_majority_marked(counts.all, |_| true))
 }
 
 /// Names the marked members and the others. `None` if none is marked.

@@ -15,8 +15,8 @@
 //! - A shard spends about `DIGEST_SLICE_US` at most on a slice, at most ten times a second, which is less than half a
 //!   percent of its CPU time. A large value is hashed only partially, a different portion in each sweep.
 //! - No sweep starts without a write since the last one started, or an alarm, so an idle cluster writes nothing.
-//! - Marks are *void* while most voters with data have one, as a marked single node does, or most members with data.
-//!   The alarm stays, but a fault in the digests cannot stop the service, and a lone voter cannot outvote its learners.
+//! - Marks are *void* while most voters with data have one, as a marked single node does. The alarm stays, but a fault
+//!   in the digests cannot stop the service. They are also void while most members differ from a lone voter.
 //! - The alarm lasts as long as a reachable member is marked, and a dispute until a whole sweep finds all equal.
 //! - A mark survives a restart, and so does its being void. It ends when the node's data is replaced, when a replay
 //!   computes the logged digest, by a forced recovery, or by `RAFT CLEARALARM`. A clean sweep does not end it: that

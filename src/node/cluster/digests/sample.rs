@@ -113,7 +113,7 @@ impl Mark {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredMark {
     pub mark: Mark,
-    /// The leader has found most voters or most members marked.
+    /// The leader has declared all marks void.
     pub is_void: bool,
 }
 

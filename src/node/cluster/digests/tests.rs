@@ -171,10 +171,10 @@ fn the_minority_is_quarantined_until_its_data_is_replaced() {
 
 #[test]
 fn learners_are_judged_but_do_not_count() {
-    for (values, expected) in [("aab", "AAQ"), ("abb", "AAA")] {
+    for (values, expected) in [("aab", "AAQ"), ("abb", "AAA"), ("aabbb", "AAQQQ")] {
         let mut members = Members {
             voters: 2,
-            ..Members::new(3)
+            ..Members::new(values.len())
         };
         assert_eq!(members.state_after(values), expected);
     }
