@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use crate::base::error::Fatal;
-use crate::base::error::Unavailable;
+use crate::base::error::{Fatal, Unavailable};
 use crate::base::slot::{shard_of, slot_of};
 use crate::command::Spec;
 use crate::data::acl::Users;
