@@ -2,10 +2,13 @@
 //! out waits for free descriptors instead of failing.
 
 use std::io::{BufRead, BufReader, Write};
+use std::mem::MaybeUninit;
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 
 use quorate::catalog::version::NEWEST;
+use socket2::SockRef;
 
 use super::kernel::{set_rlimit, start_restricted};
 use super::{BASE_NODE_ARGS, check_keys, check_restarted, set_until_refused};
@@ -28,7 +31,7 @@ fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// Opens `FLOOD_CONNECTIONS` idle connections. Returns once the node has accepted them, which it does in order.
+/// Opens `FLOOD_CONNECTIONS` idle connections. Returns once the node has begun to accept them.
 fn flood(port: u16) -> Vec<TcpStream> {
     quorate::rt::raise_descriptor_limit();
     let idle = (0..FLOOD_CONNECTIONS).map(|_| connect(port)).collect();
@@ -37,6 +40,26 @@ fn flood(port: u16) -> Vec<TcpStream> {
     let _ = last.shutdown(std::net::Shutdown::Write);
     let _ = std::io::copy(&mut last, &mut std::io::sink());
     idle
+}
+
+/// Waits until the connections of a flood that cannot fit under the limit have got the error. Any of them may be
+/// among those: each core accepts from a backlog of its own, and a descriptor may become free at any time.
+fn expect_excess_rejected(flood: &[impl AsFd]) {
+    let is_rejected = |stream: &&_| {
+        let mut reply = [MaybeUninit::uninit(); 64];
+        let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+        let received = SockRef::from(*stream).recv_with_flags(&mut reply, flags);
+        // SAFETY: `recv` has initialized that many bytes.
+        let text = |length| {
+            reply[..length]
+                .iter()
+                .map(|byte| unsafe { byte.assume_init() })
+        };
+        received.is_ok_and(|length: usize| text(length).eq(MAX_CLIENTS_ERROR.bytes()))
+    };
+    eventually("the connections over the limit to be rejected", || {
+        flood.iter().filter(is_rejected).count() >= FLOOD_CONNECTIONS - OPEN_FILES_LIMIT as usize
+    });
 }
 
 fn first_line(stream: impl std::io::Read) -> String {
@@ -101,7 +124,7 @@ fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     assert_eq!(first.run(&format!("CONFIG SET maxclients {lowered}")), ok());
 
     let idle = flood(node.port);
-    assert_eq!(first_line(&idle[FLOOD_CONNECTIONS - 1]), MAX_CLIENTS_ERROR);
+    expect_excess_rejected(&idle);
     let clients = first.run("INFO clients").text();
     let connected: u64 = field(&clients, "connected_clients")
         .unwrap()
@@ -166,10 +189,7 @@ impl NodeWithListeners {
         let idle = ports.map(flood).into();
         let connect = |_| UnixStream::connect(&self.socket_path).unwrap();
         let local: Vec<_> = (0..FLOOD_CONNECTIONS).map(connect).collect();
-        local[FLOOD_CONNECTIONS - 1]
-            .set_read_timeout(Some(TEST_TIMEOUT))
-            .unwrap();
-        assert_eq!(first_line(&local[FLOOD_CONNECTIONS - 1]), MAX_CLIENTS_ERROR);
+        expect_excess_rejected(&local);
         (idle, local)
     }
 
@@ -269,10 +289,7 @@ fn listeners_leave_reserved_descriptors_free_after_the_limit_is_lowered() {
     set_soft_open_files_limit(listeners.node.process_id(), OPEN_FILES_LIMIT);
     assert!(maxclients(&mut first) > OPEN_FILES_LIMIT);
     let clients = flood(listeners.node.port);
-    assert_eq!(
-        first_line(&clients[FLOOD_CONNECTIONS - 1]),
-        MAX_CLIENTS_ERROR
-    );
+    expect_excess_rejected(&clients);
     let idle = listeners.flood();
     expect_can_create_files(&mut first);
     listeners.expect_no_descriptor_shortage();
