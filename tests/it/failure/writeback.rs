@@ -102,7 +102,10 @@ fn expect_writes_survive_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     let args = [&super::BASE_NODE_ARGS[..], &["--log-backend", backend]].concat();
     let mut node = Node::start(&disk.data_dir(), &args);
     assert_eq!(node.connect().run("SET before 1"), ok());
+    // The full disk would start a checkpoint, whose blocks could be taken for free ones and punched out.
+    node.pause();
     disk.fail_writes_to_free_blocks();
+    node.signal(libc::SIGCONT);
     fail(&mut node);
     node.kill();
     disk.repair();
