@@ -6,6 +6,13 @@ use std::str::FromStr;
 /// The default offset of the peer port from the client port, as in Redis Cluster.
 pub const PEER_PORT_OFFSET: u16 = 10_000;
 
+/// The scheme of `text`, if that is a URL.
+pub fn url_scheme(text: &str) -> Option<&str> {
+    let (scheme, _) = text.split_once("://")?;
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
+    (scheme.starts_with(char::is_alphabetic) && scheme.bytes().all(is_valid)).then_some(scheme)
+}
+
 /// A node's address, written `host:port` or `host:port@peerport`; an IPv6 host in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeAddress {

@@ -20,11 +20,15 @@ pub const VERSION_FILE: &str = "version";
 /// Name of the file in which `restore --slots` records its slots, as `FIRST-LAST`.
 pub const RESTORED_SLOTS_FILE: &str = "restored-slots";
 
-/// The content of [`VERSION_FILE`] while a restore writes the directory.
+/// The content of [`VERSION_FILE`] while a restore or an import writes the directory.
 const UNFINISHED_RESTORE: &str = "restoring\n";
 
 /// If any of these subdirectories exists, the data directory is not new.
 const DATA_SUBDIRS: [&str; 3] = ["log", "meta", "checkpoint"];
+
+/// The folders and files in which a node stores its data.
+pub const STORED_FOLDERS: [&str; 4] = ["log", "meta", "checkpoint", "changes"];
+pub const STORED_FILES: [&str; 4] = ["meta.count", "meta.reserve", "users", VERSION_FILE];
 
 /// Checks that this build can read `directory`, and writes the version file if the directory is new.
 ///
@@ -35,7 +39,7 @@ pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
     let stored = match fs::read_to_string(&path) {
         Ok(text) if text == UNFINISHED_RESTORE => {
             return Err(Fatal::Setup(format!(
-                "{} holds an unfinished restore: delete it, and restore again",
+                "{} holds an unfinished restore or import: repeat that, or delete the directory",
                 directory.display()
             )));
         }
@@ -79,7 +83,12 @@ fn check_created_by_legacy_release(directory: &Path) -> Result<(), Fatal> {
     )))
 }
 
-/// Keeps nodes from starting on `directory` until [`raise_version`] is called.
+/// Whether `directory` still has the mark of [`mark_unfinished_restore`].
+pub fn is_unfinished_restore(directory: &Path) -> bool {
+    fs::read_to_string(directory.join(VERSION_FILE)).is_ok_and(|text| text == UNFINISHED_RESTORE)
+}
+
+/// Keeps nodes from starting on `directory` until its [`VERSION_FILE`] is replaced.
 pub fn mark_unfinished_restore(directory: &Path) -> io::Result<()> {
     replace_file(directory, VERSION_FILE, UNFINISHED_RESTORE.as_bytes())
 }

@@ -38,6 +38,8 @@ pub fn open(
         if is_missing_or_empty(path).map_err(|error| Fatal::io("reading", path, error))? {
             let temp = temp_path(path);
             remove_dir_if_exists(&temp).map_err(|error| Fatal::io("removing", &temp, error))?;
+            crate::base::disk::create_private_folder(&temp)
+                .map_err(|error| Fatal::io("making", &temp, error))?;
             drop(open(&temp)?);
             sync_and_rename(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
         } else {

@@ -15,8 +15,22 @@ pub use page_cache::drop_cache;
 use std::ffi::CString;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
+
+/// The permissions of new folders and files that hold data, before the umask: none for other users.
+pub const PRIVATE_FOLDER_MODE: u32 = 0o750;
+pub const PRIVATE_FILE_MODE: u32 = 0o640;
+
+/// Creates `folder` and its missing parents with [`PRIVATE_FOLDER_MODE`].
+pub fn create_private_folder(folder: &Path) -> io::Result<()> {
+    let mut builder = std::fs::DirBuilder::new();
+    builder
+        .recursive(true)
+        .mode(PRIVATE_FOLDER_MODE)
+        .create(folder)
+}
 
 /// The interval between attempts to open a file while no descriptor is free.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);

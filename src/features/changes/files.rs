@@ -115,7 +115,7 @@ impl FeedFiles {
     /// # Errors
     /// The folder cannot be created or read.
     pub fn open(folder: &Path, bytes_max: u64) -> io::Result<FeedFiles> {
-        fs::create_dir_all(folder)?;
+        crate::base::disk::create_private_folder(folder)?;
         // Drop the page cache, so that a write that never reached the disk is detected as a corrupt record.
         disk::drop_cache(folder, &mut || Ok(()))?;
         let mut segments = Vec::new();

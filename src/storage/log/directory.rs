@@ -3,8 +3,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 
+use crate::base::address::url_scheme;
+use crate::base::disk;
 use crate::base::error::{Fatal, os_error_hint};
 
 /// Name of the lock file inside a locked directory. It holds its owner's process id.
@@ -66,7 +69,7 @@ impl DirectoryLock {
     }
 }
 
-/// Creates `directory` and any missing parents.
+/// Creates `directory` and any missing parents, closed to other users.
 ///
 /// # Errors
 /// `Fatal::Setup` with the OS error if the directory cannot be created. `Fatal::Io` if its parent cannot be synced.
@@ -74,11 +77,39 @@ pub fn create(directory: &Path) -> Result<(), Fatal> {
     if directory.is_dir() {
         return Ok(());
     }
-    fs::create_dir_all(directory).map_err(|error| unusable_directory_error(directory, error))?;
+    if let Some(scheme) = directory.to_str().and_then(url_scheme) {
+        return Err(Fatal::Setup(format!(
+            "a data directory must be a local path, not a {scheme}:// URL"
+        )));
+    }
+    disk::create_private_folder(directory)
+        .map_err(|error| unusable_directory_error(directory, error))?;
     if let Some(parent) = directory.parent().filter(|p| !p.as_os_str().is_empty()) {
         sync(parent).map_err(|error| Fatal::io("syncing", parent, error))?;
     }
     Ok(())
+}
+
+/// The paths in `directory`, except the `lost+found` of a volume's root. None if it does not exist.
+pub fn contents(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let items = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        items => items?,
+    };
+    let mut paths: Vec<PathBuf> = items
+        .map(|item| Ok(item?.path()))
+        .collect::<io::Result<_>>()?;
+    paths.retain(|path| !path.ends_with("lost+found"));
+    Ok(paths)
+}
+
+/// Removes a file, or a folder with all that it holds. It need not exist.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(_) if path.is_dir() => fs::remove_dir_all(path),
+        result => result,
+    }
 }
 
 /// Makes file creations, renames and removals in `directory` durable.
@@ -100,7 +131,9 @@ pub(crate) fn unusable_directory_error(directory: &Path, error: io::Error) -> Fa
 /// On an I/O error. The file then has either the old or the new content.
 pub fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let partial = directory.join(format!("{name}.partial"));
-    let mut file = File::create(&partial)?;
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    let mut file = options.mode(disk::PRIVATE_FILE_MODE).open(&partial)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&partial, directory.join(name))?;
