@@ -75,6 +75,7 @@ impl Input {
             slots: SlotSet::all(),
         };
         if !backup_store::is_s3_url(path) {
+            backup_store::reject_other_schemes(&path.to_string_lossy())?;
             input
                 .open_local()
                 .map_err(|error| format!("{input}: {error}"))?;

@@ -27,6 +27,14 @@ pub const ARCHIVE_MAINTENANCE_INTERVAL_MS: u64 = 3600 * 1000;
 /// A failed base is retried after this many times `archive-every`, because each attempt takes a checkpoint.
 pub const ARCHIVE_BASE_RETRY_INTERVALS: u32 = 6;
 
+/// Between two listings, the writer checks after this many times `archive-every` that the newest base still exists.
+pub const ARCHIVE_BASE_CHECK_INTERVALS: u32 = 6;
+
+/// In a bucket, the writer of a group that has been idle for the first number of intervals pauses for as long again,
+/// but at most for the second. A versioned bucket keeps every head.
+pub const ARCHIVE_IDLE_INTERVALS_MIN: u32 = 3;
+pub const ARCHIVE_PAUSE_INTERVALS_MAX: u32 = 30;
+
 /// How long the writer waits for a read index.
 pub const ARCHIVE_READ_INDEX_TIMEOUT_MS: u64 = 1000;
 

@@ -210,6 +210,8 @@ pub struct ArchiveInfo {
     pub last_index: u64,
     /// The last time that can be restored.
     pub complete_ms: u64,
+    /// The last time at which an idle group was seen to have no later entry.
+    pub idle_ms: u64,
     pub base_ms: u64,
     pub gap_count: u64,
     pub last_gap_ms: u64,
@@ -221,7 +223,7 @@ impl ArchiveInfo {
     /// Counts from the node's start while it knows of nothing restorable.
     pub(super) fn lag_s(&self, server: &ServerInfo) -> u64 {
         let since_ms = if self.complete_ms > 0 {
-            self.complete_ms
+            self.complete_ms.max(self.idle_ms)
         } else {
             server.started_ms
         };

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::base::clock;
 use crate::base::limits::{ARCHIVE_GAP_INTERVALS, ARCHIVE_POLL_MS, ARCHIVE_TAKEOVER_INTERVALS};
 use crate::base::metrics::ArchiveInfo;
 use crate::node::order::entry;
@@ -13,6 +14,7 @@ use crate::storage::log::Record;
 
 use super::link::{Link, LogView, Request};
 use super::maintenance::Maintenance;
+use super::silence::{Pacer, Silence};
 
 /// How a node's log relates to the archive's end.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,11 +25,16 @@ enum Continuity {
     Purged,
     /// The log is shorter or has another entry there. Without a read index, the node may only be behind.
     Differs,
+    /// The log continues the archive, but earlier objects have gone.
+    ObjectsLost,
 }
 
 const PURGED_REASON: &str = "the log was purged before it was archived";
 const DIFFERS_REASON: &str =
     "the log no longer continues the archive, as after a forced recovery or lost writes";
+
+const LOST_REASON: &str =
+    "objects were deleted from the archive, so that earlier times cannot be restored";
 
 const COPY_ERROR: &str =
     "a copy of this data directory has written the archive; waiting until it stops";
@@ -38,8 +45,10 @@ struct Archiver<'l> {
     folder: GroupFolder,
     /// As last read or written.
     head: Option<Head>,
-    /// How long this node has seen the head unchanged.
-    idle_time: Duration,
+    /// The last head that this node has written, which a delayed write of an earlier one may replace.
+    written_head: Option<Head>,
+    silence: Silence,
+    pacer: Pacer,
     /// The highest that this node has ever seen in the folder.
     newest_timeline: u64,
     /// Whether the head has advanced since this node started. Until then, a crash may have rewound the log.
@@ -114,7 +123,9 @@ impl Archiver<'_> {
             link,
             folder,
             head: None,
-            idle_time: Duration::ZERO,
+            written_head: None,
+            silence: Silence::default(),
+            pacer: Pacer::new(),
             newest_timeline: 0,
             has_advanced: false,
             segment: None,
@@ -160,13 +171,11 @@ impl Archiver<'_> {
             || is_full
             || self.time_until_round().is_zero()
         {
-            // A request that hung shows nothing about the other nodes.
-            self.idle_time += self
-                .last_round
-                .as_ref()
-                .map_or(Duration::ZERO, |(started, _)| {
-                    started.elapsed().min(self.interval())
-                });
+            if let Some((started, last)) = &self.last_round {
+                // A request that hung shows nothing about the other nodes.
+                let time = started.elapsed().min(self.interval());
+                self.silence.add(time, !self.has_whole_log(last));
+            }
             (self.last_round, self.interval_share) = (
                 Some((Instant::now(), view.clone())),
                 rand::random_range(0.75..0.8),
@@ -177,6 +186,24 @@ impl Archiver<'_> {
         if is_stopping {
             self.maintenance.wait_for_first_base();
         }
+    }
+
+    fn has_whole_log(&self, view: &LogView) -> bool {
+        self.head
+            .as_ref()
+            .is_some_and(|head| head.next_index >= view.next_index)
+    }
+
+    /// Whether the head is old only because its writer pauses.
+    fn is_paused(&self, head: &Head) -> bool {
+        let is_idle = self
+            .last_round
+            .as_ref()
+            .is_some_and(|(_, view)| self.has_whole_log(view));
+        head.pause_ms > 0
+            && is_idle
+            && self.error.is_none()
+            && self.silence.after_pause(head).is_zero()
     }
 
     fn publish(&self) {
@@ -195,6 +222,11 @@ impl Archiver<'_> {
             } else {
                 shared.info.complete_ms
             },
+            idle_ms: if self.is_paused(&head) {
+                clock::now_ms()
+            } else {
+                shared.info.idle_ms
+            },
             base_ms: head.base_ms,
             gap_count: head.timeline.saturating_sub(1),
             last_gap_ms: if head.timeline > 1 {
@@ -207,10 +239,10 @@ impl Archiver<'_> {
     }
 
     fn run_round(&mut self, mut view: LogView, is_stopping: bool) -> Result<(), String> {
-        let (mut segment, idle_time) = (self.segment.take(), std::mem::take(&mut self.idle_time));
+        let (mut segment, silence) = (self.segment.take(), std::mem::take(&mut self.silence));
         let stored = self.folder.read_head()?;
         if stored == self.head {
-            self.idle_time = idle_time;
+            self.silence = silence;
         } else {
             self.has_advanced |= self.head.is_some();
             (self.head, segment) = (stored, None);
@@ -221,14 +253,17 @@ impl Archiver<'_> {
             .max(head.timeline)
             .max(self.maintenance.newest_timeline());
         segment.take_if(|_| head.timeline < self.newest_timeline);
-        if self.idle_time < self.interval() * ARCHIVE_TAKEOVER_INTERVALS {
-            if head.writer == view.node_id && head.writer_directory != self.link.directory_id {
-                return Err(COPY_ERROR.into());
-            }
-            if head.writer != view.node_id && !view.is_leader {
-                self.maintenance.stand_by();
-                return Ok(());
-            }
+        let takeover = self.interval() * ARCHIVE_TAKEOVER_INTERVALS;
+        if head.writer == view.node_id
+            && head.writer_directory != self.link.directory_id
+            && self.silence.after_pause(&head) < takeover
+        {
+            return Err(COPY_ERROR.into());
+        }
+        if head.writer != view.node_id && !view.is_leader && self.silence.overdue(&head) < takeover
+        {
+            self.maintenance.stand_by();
+            return Ok(());
         }
         let past_head = match self.has_advanced || segment.is_some() {
             true => None,
@@ -240,24 +275,57 @@ impl Archiver<'_> {
         if !self.is_for(&view) || segment.is_none() && !self.resume(&view, past_head)? {
             return Ok(());
         }
-        self.append(segment, &view)?;
-        if let Some(head) = self
+        self.append(segment, &view, is_stopping)?;
+        let Some(head) = self
             .head
             .as_ref()
             .filter(|_| view.confirmed_ms.is_some() && !is_stopping)
-        {
+        else {
+            return Ok(());
+        };
+        if self.maintenance.findings(head.timeline).has_lost_objects {
+            self.segment = None;
+            if self.start_timeline(Continuity::ObjectsLost, &view)? {
+                self.segment = Some(self.new_segment());
+            }
+        } else {
             self.maintenance.start_if_due(self.link, &self.folder, head);
         }
         Ok(())
     }
 
+    /// Replaces a head that a delayed write has set back, if the segments show how far the archive really is, and the
+    /// log continues from there. Returns whether it did.
+    fn repair_head(&mut self, view: &LogView) -> Result<bool, String> {
+        let mut known = self.head.iter().chain(&self.written_head);
+        let known = known.find(|head| self.head.is_some() && head.timeline == self.newest_timeline);
+        let Some(known) = known else {
+            return Ok(false);
+        };
+        let Some(head) = Inventory::list(&self.folder)?.advance(known) else {
+            return Ok(false);
+        };
+        if self.continuity(Some(&head), view, None)? != Continuity::Continues {
+            return Ok(false);
+        }
+        self.write_head(head).map(|()| true)
+    }
+
+    fn write_head(&mut self, head: Head) -> Result<(), String> {
+        self.folder.write_head(&head)?;
+        (self.head, self.written_head) = (Some(head.clone()), Some(head));
+        self.silence = Silence::default();
+        Ok(())
+    }
+
     /// `past_head` is the last record of a segment whose writer did not get to write the head.
-    fn continuity(&self, view: &LogView, past_head: Option<Record>) -> Result<Continuity, String> {
-        let Some(head) = self
-            .head
-            .as_ref()
-            .filter(|head| head.timeline == self.newest_timeline)
-        else {
+    fn continuity(
+        &self,
+        head: Option<&Head>,
+        view: &LogView,
+        past_head: Option<Record>,
+    ) -> Result<Continuity, String> {
+        let Some(head) = head.filter(|head| head.timeline == self.newest_timeline) else {
             return Ok(Continuity::NoHead);
         };
         if let Some(archived) = past_head
@@ -303,18 +371,23 @@ impl Archiver<'_> {
 
     /// Returns whether this node may append to the head, after starting a timeline if necessary.
     fn resume(&mut self, view: &LogView, past_head: Option<Record>) -> Result<bool, String> {
-        let continuity = self.continuity(view, past_head)?;
+        let continuity = self.continuity(self.head.as_ref(), view, past_head)?;
         let idle_intervals_min = match continuity {
             Continuity::Continues => return Ok(true),
             _ if view.confirmed_ms.is_none() => return Ok(false),
+            Continuity::NoHead | Continuity::Purged if self.repair_head(view)? => return Ok(true),
             _ if !view.is_leader => ARCHIVE_GAP_INTERVALS + ARCHIVE_TAKEOVER_INTERVALS,
             Continuity::Purged if view.has_peers => ARCHIVE_GAP_INTERVALS,
             // A copy of a data directory must not take the archive from the cluster that is still writing it.
             Continuity::Differs => ARCHIVE_TAKEOVER_INTERVALS,
-            Continuity::NoHead | Continuity::Purged => 0,
+            Continuity::NoHead | Continuity::Purged | Continuity::ObjectsLost => 0,
+        };
+        let silence = match (&self.head, continuity) {
+            (Some(head), Continuity::Differs) => self.silence.after_pause(head),
+            (head, _) => self.silence.overdue(&head.clone().unwrap_or_default()),
         };
         match continuity {
-            _ if self.idle_time >= self.interval() * idle_intervals_min => {
+            _ if silence >= self.interval() * idle_intervals_min => {
                 self.start_timeline(continuity, view)
             }
             Continuity::Differs => Err(DIFFERS_REASON.into()),
@@ -332,6 +405,7 @@ impl Archiver<'_> {
         let reason = match continuity {
             Continuity::Differs => DIFFERS_REASON,
             Continuity::Purged => PURGED_REASON,
+            Continuity::ObjectsLost => LOST_REASON,
             _ => "its head was missing, corrupt or outdated",
         };
         if let Some(head) = self.head.clone() {
@@ -342,7 +416,7 @@ impl Archiver<'_> {
         }
 
         // An older checkpoint would give the new history times that belong to the previous one.
-        let request = if continuity == Continuity::Differs {
+        let request = if matches!(continuity, Continuity::Differs | Continuity::ObjectsLost) {
             Request::NewBase
         } else {
             Request::ExistingBase
@@ -359,7 +433,7 @@ impl Archiver<'_> {
             slots: view.slots.clone(),
             ..Head::default()
         };
-        self.folder.write_head(&head)?;
+        self.write_head(head.clone())?;
         if timeline > 1 {
             tracing::warn!(
                 "the archive has a gap, and resumes at entry {}: {reason}",
@@ -368,7 +442,7 @@ impl Archiver<'_> {
         }
         self.maintenance
             .start(self.link, &self.folder, &head, Some(base));
-        (self.head, self.newest_timeline) = (Some(head), timeline);
+        self.newest_timeline = timeline;
         Ok(true)
     }
 
@@ -380,8 +454,14 @@ impl Archiver<'_> {
     }
 
     /// Stores the entries of `view`, of which `segment` may have the first.
-    fn append(&mut self, segment: Option<SegmentBuilder>, view: &LogView) -> Result<(), String> {
-        let started = Instant::now();
+    fn append(
+        &mut self,
+        segment: Option<SegmentBuilder>,
+        view: &LogView,
+        is_stopping: bool,
+    ) -> Result<(), String> {
+        let (started, interval) = (Instant::now(), self.interval());
+        let may_pause = self.folder.is_in_bucket() && view.slots.is_all() && !is_stopping;
         self.segment = segment;
         loop {
             let segment = self.segment.take().unwrap_or_else(|| self.new_segment());
@@ -393,11 +473,14 @@ impl Archiver<'_> {
                 head.complete_ms = view.confirmed_ms.unwrap_or(head.complete_ms);
                 head.slots.clone_from(&view.slots);
             }
-            head.base_ms = self
-                .maintenance
-                .base_ms(head.timeline)
-                .unwrap_or(head.base_ms);
-            if self.head.as_ref() != Some(head) {
+            let findings = self.maintenance.findings(head.timeline);
+            head.base_ms = findings.base.map_or(head.base_ms, |name| name.time_ms);
+            head.oldest_base_ms = findings.oldest_base_ms.unwrap_or(head.oldest_base_ms);
+            let stored = self.head.as_ref().expect("a head to append to");
+            if head != stored {
+                (head.writer, head.writer_directory) = (view.node_id, self.link.directory_id);
+            }
+            if self.pacer.is_due(stored, head, interval, may_pause) {
                 // Another node may have started a timeline during a long upload.
                 if started.elapsed() > self.interval()
                     && self
@@ -407,9 +490,7 @@ impl Archiver<'_> {
                 {
                     return Ok(());
                 }
-                (head.writer, head.writer_directory) = (view.node_id, self.link.directory_id);
-                self.folder.write_head(head)?;
-                (self.head, self.idle_time) = (Some(head.clone()), Duration::ZERO);
+                self.write_head(head.clone())?;
                 (self.error, self.has_advanced) = (None, true);
             }
             self.segment = Some(segment);

@@ -2,25 +2,29 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::base::config::ArchivePlan;
 use crate::base::error::Fatal;
 use crate::base::limits::{
-    ARCHIVE_BASE_INTERVAL_MS, ARCHIVE_BASE_RETRY_INTERVALS, ARCHIVE_MAINTENANCE_INTERVAL_MS,
+    ARCHIVE_BASE_CHECK_INTERVALS, ARCHIVE_BASE_INTERVAL_MS, ARCHIVE_BASE_RETRY_INTERVALS,
+    ARCHIVE_MAINTENANCE_INTERVAL_MS,
 };
+use crate::base::sync::Mutex;
 use crate::storage::archive::{BaseName, GroupFolder, Head, Inventory, ObjectHeader};
 
 use super::link::{BaseSource, Link, Request, STOPPED_ERROR};
 
 /// What a job has found out so far.
-#[derive(Default)]
-struct Findings {
-    /// The time of the newest base in the job's timeline.
-    base_ms: AtomicU64,
-    newest_timeline: AtomicU64,
+#[derive(Default, Clone, Copy)]
+pub struct Findings {
+    /// The newest base in the job's timeline.
+    pub base: Option<BaseName>,
+    /// For [`Head::oldest_base_ms`].
+    pub oldest_base_ms: Option<u64>,
+    pub has_lost_objects: bool,
+    newest_timeline: u64,
 }
 
 /// The running job, or the outcome of the last one.
@@ -30,8 +34,9 @@ pub struct Maintenance {
     timeline: u64,
     is_first_base: bool,
 
-    findings: Arc<Findings>,
+    findings: Arc<Mutex<Findings>>,
     ended_at: Option<Instant>,
+    base_checked_at: Option<Instant>,
     error: Option<String>,
 }
 
@@ -47,13 +52,15 @@ impl Maintenance {
         self.error.as_ref()
     }
 
-    pub fn base_ms(&self, timeline: u64) -> Option<u64> {
-        Some(self.findings.base_ms.load(Ordering::Relaxed))
-            .filter(|ms| *ms > 0 && timeline == self.timeline)
+    pub fn findings(&self, timeline: u64) -> Findings {
+        match timeline == self.timeline {
+            true => *self.findings.lock(),
+            false => Findings::default(),
+        }
     }
 
     pub fn newest_timeline(&self) -> u64 {
-        self.findings.newest_timeline.load(Ordering::Relaxed)
+        self.findings.lock().newest_timeline
     }
 
     /// Returns whether a job has just ended.
@@ -91,9 +98,26 @@ impl Maintenance {
                 (base_interval_ms(&plan) / 4).min(ARCHIVE_MAINTENANCE_INTERVAL_MS),
             ),
         };
-        if self.thread.is_none() && self.ended_at.is_none_or(|ended| ended.elapsed() >= pause) {
+        let is_due = self.ended_at.is_none_or(|ended| ended.elapsed() >= pause);
+        if self.thread.is_none() && (is_due || self.finds_base_missing(folder, &plan)) {
             self.start(link, folder, head, None);
         }
+    }
+
+    /// Looks for the newest base, unless that was done a short while ago. It is much cheaper than a listing.
+    fn finds_base_missing(&mut self, folder: &GroupFolder, plan: &ArchivePlan) -> bool {
+        let interval = Duration::from_millis(plan.interval_ms) * ARCHIVE_BASE_CHECK_INTERVALS;
+        if self
+            .base_checked_at
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            < interval
+        {
+            return false;
+        }
+        self.base_checked_at = None;
+        let base = self.findings.lock().base;
+        base.is_some_and(|name| folder.lacks_base(name))
     }
 
     /// Starts a job, which only stores `first_base` if that is given. A running job goes on unobserved.
@@ -130,7 +154,7 @@ struct Job {
     link: Link,
     folder: GroupFolder,
     head: Head,
-    findings: Arc<Findings>,
+    findings: Arc<Mutex<Findings>>,
 }
 
 impl Job {
@@ -139,20 +163,25 @@ impl Job {
         let mut inventory = Inventory::list(&self.folder)?;
         if inventory.newest_timeline() > head.timeline {
             // The head is outdated, and retention would mistake its timeline for an old one.
-            self.findings
-                .newest_timeline
-                .store(inventory.newest_timeline(), Ordering::Relaxed);
+            self.findings.lock().newest_timeline = inventory.newest_timeline();
             return Ok(());
         }
         inventory.heads.insert(head.timeline, head.clone());
+        if inventory.has_lost_objects(head, plan.keep_ms) {
+            self.findings.lock().has_lost_objects = true;
+            return Ok(());
+        }
+        let current = inventory.range_reaching(head);
+        self.findings.lock().oldest_base_ms = current
+            .as_ref()
+            .and_then(|range| inventory.oldest_kept_base_ms(range, head.complete_ms, plan.keep_ms));
         // Prune first, in case the location is full. A policy that denies it must not stop the bases.
         let pruned = inventory.prune(head.complete_ms, plan.keep_ms);
-        let mut ranges = inventory.ranges().into_iter();
-        let current = ranges
-            .rfind(|range| range.timeline == head.timeline && range.indexes.end >= head.next_index);
-        let newest_ms = current.and_then(|range| Some(range.bases.last()?.0.time_ms));
-        match newest_ms.filter(|ms| ms.abs_diff(head.complete_ms) < base_interval_ms(&plan)) {
-            Some(ms) => self.findings.base_ms.store(ms, Ordering::Relaxed),
+        let newest = current.and_then(|range| Some(range.bases.last()?.0));
+        match newest
+            .filter(|name| name.time_ms.abs_diff(head.complete_ms) < base_interval_ms(&plan))
+        {
+            Some(name) => self.findings.lock().base = Some(name),
             None => self.store_base(self.link.base(Request::NewBase, self.folder.group)?)?,
         }
         pruned
@@ -185,7 +214,9 @@ impl Job {
             read.map_err(io::Error::other)
         })?;
         tracing::info!("archived the base {name}");
-        self.findings.base_ms.store(name.time_ms, Ordering::Relaxed);
+        let mut findings = self.findings.lock();
+        findings.base = Some(name);
+        findings.oldest_base_ms.get_or_insert(name.time_ms);
         Ok(())
     }
 }

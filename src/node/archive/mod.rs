@@ -21,6 +21,7 @@
 mod archiver;
 mod link;
 mod maintenance;
+mod silence;
 mod source;
 
 pub use source::ArchiveSource;

@@ -190,6 +190,15 @@ impl GroupFolder {
         write().map_err(|error| self.describe(&name, error))
     }
 
+    /// Whether the base is known to be gone.
+    pub fn lacks_base(&self, name: BaseName) -> bool {
+        self.location.lacks(&name.to_string())
+    }
+
+    pub fn is_in_bucket(&self) -> bool {
+        matches!(self.location, Location::Bucket(..))
+    }
+
     /// # Errors
     /// The base is missing or corrupt.
     pub fn open_base(&self, name: BaseName) -> Result<(ObjectHeader, ObjectReader), String> {

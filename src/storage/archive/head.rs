@@ -23,6 +23,10 @@ pub struct Head {
     pub epoch: Option<u32>,
     /// The time of its newest base; 0 until the first is stored.
     pub base_ms: u64,
+    /// The same of the oldest base from which the log reaches here; 0 if unknown.
+    pub oldest_base_ms: u64,
+    /// For how long the writer leaves this head as it is, unless the group logs an entry.
+    pub pause_ms: u64,
     /// The id of the node that wrote this.
     pub writer: u64,
     /// A hash of its host name and its directory's inode, which tells it from a copy with the same id.
@@ -44,6 +48,8 @@ impl Head {
             "started_ms": self.started_ms,
             "epoch": self.epoch,
             "base_ms": self.base_ms,
+            "oldest_base_ms": self.oldest_base_ms,
+            "pause_ms": self.pause_ms,
             "writer": self.writer,
             "writer_directory": self.writer_directory,
             "slots": (!self.slots.is_empty()).then(|| self.slots.to_string()),
@@ -63,6 +69,8 @@ impl Head {
                 .as_u64()
                 .and_then(|epoch| epoch.try_into().ok()),
             base_ms: json["base_ms"].as_u64()?,
+            oldest_base_ms: json["oldest_base_ms"].as_u64().unwrap_or(0),
+            pause_ms: json["pause_ms"].as_u64().unwrap_or(0),
             writer: json["writer"].as_u64()?,
             writer_directory: json["writer_directory"].as_u64()?,
             slots: json["slots"]

@@ -9,7 +9,7 @@ use crate::storage::log::Record;
 use super::folder::{GroupFolder, HEAD_NAME};
 use super::head::Head;
 use super::names::{BaseName, SegmentName, end_name, parse_end_name};
-use super::segment::RecordReader;
+use super::segment::{RecordReader, fingerprint};
 
 /// A listing of a group's folder. Objects are mapped to their sizes.
 pub struct Inventory {
@@ -157,6 +157,44 @@ impl Inventory {
             .ok()?
     }
 
+    /// The range of the timeline of `head` that has all the entries which `head` counts as archived.
+    pub fn range_reaching(&self, head: &Head) -> Option<RestorableRange> {
+        let mut ranges = self.ranges().into_iter();
+        ranges
+            .rfind(|range| range.timeline == head.timeline && range.indexes.end >= head.next_index)
+    }
+
+    /// `head`, moved to the last stored record of its timeline. `None` if the objects do not reach `head`, or that record
+    /// is unreadable.
+    pub fn advance(&self, head: &Head) -> Option<Head> {
+        let range = self.range_reaching(head)?;
+        let (end, mut head) = (range.indexes.end, head.clone());
+        if end > head.next_index {
+            let last = range.records(end - 1..end).next_record().ok()??;
+            (head.next_index, head.last_term) = (end, last.position.term);
+            head.last_fingerprint = Some(fingerprint(&last));
+        }
+        Some(head)
+    }
+
+    /// Whether a time within the last `keep_ms` could be restored according to `head`, and no longer can.
+    pub fn has_lost_objects(&self, head: &Head, keep_ms: u64) -> bool {
+        let Some(range) = self.range_reaching(head) else {
+            return head.base_ms > 0 && head.next_index > 0;
+        };
+        let listed = self
+            .bases
+            .keys()
+            .find(|name| name.timeline == head.timeline);
+        let (oldest_ms, expected_ms) = match (range.bases[0].0.time_ms, head.oldest_base_ms, listed)
+        {
+            (oldest_ms, 0, Some(listed)) => (oldest_ms, listed.time_ms),
+            (oldest_ms, recorded_ms, _) => (oldest_ms, recorded_ms),
+        };
+        let may_be_pruned = keep_ms > 0 && oldest_ms.saturating_add(keep_ms) <= head.complete_ms;
+        oldest_ms > expected_ms && !may_be_pruned
+    }
+
     /// Oldest first.
     pub fn ranges(&self) -> Vec<RestorableRange> {
         let mut ranges: Vec<RestorableRange> = Vec::new();
@@ -254,6 +292,26 @@ impl Inventory {
             .chain(segments.map(SegmentName::to_string))
             .chain(ends.map(end_name))
             .collect()
+    }
+
+    /// The time of the oldest base of `range` that [`Inventory::prune`] keeps.
+    pub fn oldest_kept_base_ms(
+        &self,
+        range: &RestorableRange,
+        now_ms: u64,
+        keep_ms: u64,
+    ) -> Option<u64> {
+        let expired = if keep_ms > 0 {
+            self.expired(now_ms, keep_ms)
+        } else {
+            Vec::new()
+        };
+        let mut names = range.bases.iter().map(|(name, _)| name);
+        Some(
+            names
+                .find(|name| !expired.contains(&name.to_string()))?
+                .time_ms,
+        )
     }
 
     /// Removes the expired objects, unless `keep_ms` is 0, and what interrupted writers have left behind.

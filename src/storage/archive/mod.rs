@@ -2,7 +2,7 @@
 //!
 //! Each Raft group has the folder `cluster-ID/group-ID`, with the cluster's id in hex. Its history consists of numbered
 //! *timelines*: unbroken stretches of its log. A new one starts after a *gap*, when entries were purged before they
-//! were archived, or when the log no longer continues the archive.
+//! were archived, when the log no longer continues the archive, or when objects have gone.
 //!
 //! | object | content |
 //! |---|---|

@@ -5,20 +5,20 @@
 //! characters such as `ü`, `~` and `%` in the key itself, so listing, reading and removing also try that legacy
 //! spelling.
 
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::BoxStream;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::{Path as Key, PathPart};
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use tokio::runtime::{self, Runtime};
 
 use crate::base::config::redact;
 
+use super::download::Download;
 use super::transport::Transport;
 use super::{Listing, S3_SCHEME};
 
@@ -26,8 +26,8 @@ use super::{Listing, S3_SCHEME};
 const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The idle timeout of a download.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a deletion with all its retries. The archive's bases wait for it, and the next pruning repeats it.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout of a listing with all its pages.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -35,6 +35,10 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Bucket {
     name: String,
     pub(super) store: AmazonS3,
+    /// Sends a SHA-256 checksum with each upload, which a bucket with Object Lock demands.
+    checksumming_store: AmazonS3,
+    /// Set for AWS. Some other stores reject these checksums, so they get them only once they have demanded one.
+    sends_checksums: AtomicBool,
     pub(super) transport: Transport,
     /// A single-threaded runtime that runs only while a caller blocks on it.
     pub(super) runtime: Runtime,
@@ -58,16 +62,24 @@ impl Bucket {
             ..RetryConfig::default()
         };
         let store = AmazonS3Builder::from_env().with_bucket_name(name);
-        let transport = Transport::from_env();
-        let store = store
+        let transport = Transport::default();
+        let builder = store
             .with_retry(retry)
             .with_http_connector(transport.clone());
+        let failed = |error| with_context(&format_error(&error));
+        let store = builder.clone().build().map_err(failed)?;
+        let checksumming = builder.with_checksum_algorithm(Checksum::SHA256);
+        let checksumming = checksumming.with_credentials(store.credentials().clone());
+        let has_other_endpoint = std::env::vars_os().any(|(name, value)| {
+            name.to_string_lossy().starts_with("AWS_ENDPOINT")
+                && !value.to_string_lossy().contains(".amazonaws.com")
+        });
         Ok(Arc::new(Bucket {
             name: name.into(),
             transport,
-            store: store
-                .build()
-                .map_err(|error| with_context(&format_error(&error)))?,
+            store,
+            checksumming_store: checksumming.build().map_err(failed)?,
+            sends_checksums: AtomicBool::new(!has_other_endpoint),
             runtime: runtime.map_err(|error| with_context(&error))?,
         }))
     }
@@ -103,11 +115,26 @@ impl Bucket {
     }
 
     pub fn remove(&self, folder: &str, name: &str) -> Result<(), String> {
-        let exists = |key: &Key| self.runtime.block_on(self.store.head(key)).is_ok();
-        let legacy = legacy_key(folder, name).filter(exists);
-        let key = legacy.unwrap_or_else(|| object_key(folder, name));
-        let removed = self.runtime.block_on(self.store.delete(&key));
+        let remove = async {
+            let key = match legacy_key(folder, name) {
+                Some(legacy) if self.store.head(&legacy).await.is_ok() => legacy,
+                _ => object_key(folder, name),
+            };
+            self.store.delete(&key).await
+        };
+        let removed = self
+            .runtime
+            .block_on(async { tokio::time::timeout(REMOVE_TIMEOUT, remove).await });
+        let removed = removed
+            .map_err(|_| format!("{}: the deletion has timed out", self.path(folder, name)))?;
         removed.map_err(|error| format_error(&error))
+    }
+
+    pub fn lacks(&self, folder: &str, name: &str) -> bool {
+        let found = self
+            .runtime
+            .block_on(self.store.head(&object_key(folder, name)));
+        matches!(found, Err(object_store::Error::NotFound { .. }))
     }
 
     pub fn start_download(self: Arc<Self>, folder: &str, name: &str) -> io::Result<Download> {
@@ -120,19 +147,47 @@ impl Bucket {
             }
             (found, _) => found,
         };
-        Ok(Download {
-            stream: found.map_err(to_io_error)?.into_stream(),
-            chunk: Bytes::new(),
-            bucket: self,
-        })
+        let response = found.map_err(to_io_error)?;
+        Ok(Download::new(self, response))
     }
 
     pub fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), String> {
-        let stored = self
-            .runtime
-            .block_on(self.store.put(&object_key(folder, name), bytes.into()));
-        stored.map(drop).map_err(|error| format_error(&error))
+        let stored = self.put_object(&object_key(folder, name), bytes.into());
+        stored.map_err(|error| format_error(&error))
     }
+
+    pub(super) fn put_object(&self, key: &Key, payload: PutPayload) -> object_store::Result<()> {
+        self.upload_with(|store| {
+            self.runtime
+                .block_on(store.put(key, payload.clone()))
+                .map(drop)
+        })
+    }
+
+    /// Calls `start` with the client for uploads. If the bucket demands a checksum, calls it again with one that sends it.
+    pub(super) fn upload_with<T>(
+        &self,
+        mut start: impl FnMut(&AmazonS3) -> object_store::Result<T>,
+    ) -> object_store::Result<T> {
+        if !self.sends_checksums.load(Ordering::Relaxed) {
+            match start(&self.store) {
+                Err(error) if demands_checksum(&error) => {}
+                result => return result,
+            }
+        }
+        start(&self.checksumming_store)
+            .inspect(|_| self.sends_checksums.store(true, Ordering::Relaxed))
+    }
+}
+
+fn demands_checksum(error: &object_store::Error) -> bool {
+    let text = error.to_string().to_lowercase();
+    let document = text
+        .split_once("<code>")
+        .map_or("", |(_, document)| document);
+    ["checksum", "md5", "invalidrequest"]
+        .iter()
+        .any(|word| document.contains(word))
 }
 
 /// Formats an error on one line, without secrets. The error's URL may contain the endpoint's user name and password or
@@ -163,27 +218,4 @@ pub(super) fn object_key(folder: &str, name: &str) -> Key {
 /// The percent-encoded key that release `1286908` used, if it differs from [`object_key`].
 fn legacy_key(folder: &str, name: &str) -> Option<Key> {
     Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != object_key(folder, name))
-}
-
-/// A streaming download. `object_store` resumes it if the connection breaks.
-pub struct Download {
-    bucket: Arc<Bucket>,
-    stream: BoxStream<'static, object_store::Result<Bytes>>,
-    chunk: Bytes,
-}
-
-impl Read for Download {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() {
-            let stream = &mut self.stream;
-            let next = async { tokio::time::timeout(READ_TIMEOUT, stream.next()).await };
-            match self.bucket.runtime.block_on(next)? {
-                Some(chunk) => self.chunk = chunk.map_err(to_io_error)?,
-                None => return Ok(0),
-            }
-        }
-        let count = self.chunk.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
-        Ok(count)
-    }
 }

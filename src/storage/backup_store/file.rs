@@ -6,6 +6,8 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::base::disk;
+
 /// The suffix of a *partial file*: the temporary name under which a file is written until it is finished.
 pub const PARTIAL_SUFFIX: &str = ".partial";
 
@@ -39,10 +41,10 @@ pub struct LocalFile {
 impl LocalFile {
     /// Creates the partial file, and its folder if necessary.
     pub fn create(path: &Path, access: FileAccess) -> io::Result<LocalFile> {
-        fs::create_dir_all(parent_dir(path))?;
+        let folder = parent_dir(path);
         let mode = match access {
-            FileAccess::Default => 0o666,
-            FileAccess::OwnerOnly => 0o600,
+            FileAccess::Default => fs::create_dir_all(folder).and(Ok(0o666))?,
+            FileAccess::OwnerOnly => disk::create_private_folder(folder).and(Ok(0o600))?,
         };
         // A writer holds a lock on its partial file, so an unlocked one is left over from a failed attempt.
         let is_locked = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));

@@ -8,6 +8,7 @@
 //! file.rs       writes one file
 //! output.rs     the destination of an export (a file, an object or a pipe), optionally compressed
 //! bucket.rs     an S3 bucket
+//! download.rs   reads one object
 //! upload.rs     writes one object
 //! abandoned.rs  aborts the uploads of processes that have died
 //! transport.rs  HTTP requests to the bucket
@@ -26,6 +27,7 @@
 mod abandoned;
 mod bucket;
 mod copy;
+mod download;
 mod file;
 mod groups;
 mod metadata;
@@ -42,6 +44,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::address::url_scheme;
 use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
@@ -131,6 +134,17 @@ fn reject_credentials(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Rejects a URL that is not S3's, which would otherwise become a local folder.
+pub fn reject_other_schemes(text: &str) -> Result<(), String> {
+    match url_scheme(text).filter(|_| !text.starts_with(S3_SCHEME)) {
+        Some(scheme) => Err(format!(
+            "{scheme}:// is not supported: use a local path, or s3://bucket/folder with AWS_ENDPOINT_URL for any \
+             S3-compatible store"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Opens a local or remote file for reading.
 ///
 /// # Errors
@@ -145,6 +159,7 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
                 .map_err(|error| error.to_string())?,
         ));
     }
+    path.to_str().map_or(Ok(()), reject_other_schemes)?;
     let file = fs::File::open(path).map_err(|error| error.to_string())?;
     Ok(Box::new(file))
 }
@@ -171,10 +186,11 @@ impl Location {
     /// Parses a local folder path, or a URL of the form `s3://bucket/folder`.
     ///
     /// # Errors
-    /// The URL holds credentials, or the environment's S3 settings are invalid.
+    /// The URL has another scheme or holds credentials, or the environment's S3 settings are invalid.
     pub fn parse(text: &str) -> Result<Location, String> {
         reject_credentials(text)?;
         let Some(rest) = text.strip_prefix(S3_SCHEME) else {
+            reject_other_schemes(text)?;
             return Ok(Location::Folder(text.into()));
         };
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
@@ -187,6 +203,7 @@ impl Location {
     /// [`Location::parse`] fails, or the path has no file name.
     pub fn parse_file_path(path: &str) -> Result<(Location, String), String> {
         reject_credentials(path)?;
+        reject_other_schemes(path)?;
         let (folder, name) = match path.rsplit_once('/') {
             Some(("", name)) => ("/", name),
             Some(parts) => parts,
@@ -232,6 +249,14 @@ impl Location {
         match opened {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Whether the file is known to be absent.
+    pub(in crate::storage) fn lacks(&self, name: &str) -> bool {
+        match self {
+            Location::Folder(folder) => matches!(folder.join(name).try_exists(), Ok(false)),
+            Location::Bucket(bucket, folder) => bucket.lacks(folder, name),
         }
     }
 

@@ -5,6 +5,7 @@
 //! the embedding application must be free to choose.
 
 use std::error::Error;
+use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
@@ -21,15 +22,16 @@ use object_store::client::{
 use reqwest::{Body, Client};
 use rustls::ClientConfig;
 
+use crate::base::sync::Mutex;
 use crate::net::http_client;
 use crate::net::tls;
 
-/// The timeout until a response starts. Completing a multipart upload can take long.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The timeout for completing a multipart upload, which can take long.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The same for a `GET` or `PUT`: this time, plus what its body takes at the lowest rate. An archive that waits for a
-/// dead connection falls behind.
-const SHORT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of any other request: this time, plus what its body takes at the lowest rate. An archive that waits for
+/// a dead connection falls behind. For a `GET` it ends when the response starts.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 24_000;
 
 /// The environment variable that names a CA bundle, as in the AWS tools.
@@ -37,25 +39,37 @@ const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
 
 /// An HTTP client that opens a connection for each request. The tokio runtime runs only while a caller blocks on a
 /// bucket operation, so it would not notice that an idle connection was closed.
-#[derive(Debug, Clone)]
+#[derive(Clone, Default)]
 pub struct Transport {
-    /// The TLS configuration. A failure to load it affects only HTTPS requests.
-    tls: Result<Arc<ClientConfig>, String>,
+    tls: Arc<Mutex<Option<LoadedTlsConfig>>>,
+}
+
+/// With the reload count at which it was loaded.
+type LoadedTlsConfig = (u64, Arc<ClientConfig>);
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Transport")
+    }
 }
 
 impl Transport {
-    /// Loads the trusted CA certificates. Blocks.
-    pub fn from_env() -> Transport {
-        let ca_bundle = std::env::var_os(CA_BUNDLE_VAR);
-        Transport {
-            tls: tls::client_config(ca_bundle.as_deref().map(Path::new), None, None),
+    /// Loads the trusted CA certificates, at the first call and after a reload. Blocks.
+    fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
+        let (mut cached, count) = (self.tls.lock(), 0);
+        if let Some((_, config)) = cached.as_ref().filter(|(loaded_at, _)| *loaded_at == count) {
+            return Ok(config.clone());
         }
+        let ca_bundle = std::env::var_os(CA_BUNDLE_VAR);
+        let config = tls::client_config(ca_bundle.as_deref().map(Path::new), None, None)?;
+        *cached = Some((count, config.clone()));
+        Ok(config)
     }
 
     fn build_client(&self, uri: &Uri) -> Result<Client, Box<dyn Error + Send + Sync>> {
-        let tls = match &self.tls {
-            Ok(tls) => tls.clone(),
-            Err(reason) if uri.scheme_str() == Some("https") => return Err(reason.clone().into()),
+        let tls = match self.tls_config() {
+            Ok(tls) => tls,
+            Err(reason) if uri.scheme_str() == Some("https") => return Err(reason.into()),
             Err(_) => tls::client_config_without_roots()?,
         };
         let mut builder = http_client::builder(&tls);
@@ -90,16 +104,27 @@ impl HttpService for Transport {
         let client =
             client.map_err(|reason| HttpError::new_boxed(HttpErrorKind::Unknown, reason))?;
         let upload_s = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN;
-        let limit = match *request.method() {
-            Method::GET | Method::PUT => SHORT_RESPONSE_TIMEOUT + Duration::from_secs(upload_s),
-            _ => RESPONSE_TIMEOUT,
+        let (method, query) = (request.method().clone(), request.uri().query());
+        let limit = match method == Method::POST
+            && query.is_some_and(|query| query.contains("uploadId="))
+        {
+            true => COMPLETION_TIMEOUT,
+            false => RESPONSE_TIMEOUT + Duration::from_secs(upload_s),
         };
         let request = request.map(Body::wrap).try_into().map_err(to_http_error)?;
-        let response = tokio::time::timeout(limit, client.execute(request)).await;
-        let response =
-            response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
-        let response = hyper::Response::<Body>::from(response.map_err(to_http_error)?);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(to_http_error))))
+        let exchange = async {
+            let response = client.execute(request).await.map_err(to_http_error)?;
+            let (head, body) = hyper::Response::<Body>::from(response).into_parts();
+            let body = HttpResponseBody::new(body.map_err(to_http_error));
+            // The reader of a download or a listing has its own timeout.
+            let body = match method == Method::GET && head.status.is_success() {
+                true => body,
+                false => body.bytes().await?.into(),
+            };
+            Ok(HttpResponse::from_parts(head, body))
+        };
+        let response = tokio::time::timeout(limit, exchange).await;
+        response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?
     }
 }
 

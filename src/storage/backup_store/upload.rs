@@ -4,9 +4,10 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path as Key;
-use object_store::{ObjectStoreExt, PutPayloadMut};
+use object_store::{PutPayload, PutPayloadMut};
 
 use crate::base::sync::Mutex;
 use crate::rt::failpoint;
@@ -48,8 +49,8 @@ pub struct Upload {
     folder: String,
     key: Key,
 
-    /// Set from the first part on.
-    id: Option<String>,
+    /// From the first part on: the upload's id, and the client that has started it.
+    started: Option<(String, AmazonS3)>,
     parts: Vec<PartId>,
     part: PutPayloadMut,
     exempt: ExemptBytes,
@@ -63,7 +64,7 @@ impl Upload {
             folder: folder.into(),
             key: object_key(folder, name),
 
-            id: None,
+            started: None,
             parts: Vec::new(),
             part: new_part_buffer(),
             exempt: ExemptBytes::default(),
@@ -84,28 +85,58 @@ impl Upload {
         self.bucket.abort_idle_uploads(&self.folder, &idle_min);
     }
 
+    /// Starts the multipart upload, or starts it over.
+    fn start(&mut self, store: &AmazonS3) -> object_store::Result<()> {
+        self.close();
+        let id = self
+            .bucket
+            .runtime
+            .block_on(store.create_multipart(&self.key))?;
+        OPEN_UPLOADS
+            .lock()
+            .push((self.bucket.clone(), self.key.clone(), id.clone()));
+        self.started = Some((id, store.clone()));
+        Ok(())
+    }
+
+    fn send_part(&self, part: PutPayload) -> object_store::Result<PartId> {
+        let (id, store) = self.started.as_ref().expect("a started upload");
+        self.bucket
+            .runtime
+            .block_on(store.put_part(&self.key, id, self.parts.len(), part))
+    }
+
+    /// Forgets the multipart upload, and aborts it unless it is finished.
+    fn close(&mut self) {
+        let Some((id, _)) = self.started.take() else {
+            return;
+        };
+        if !self.is_finished {
+            self.bucket.abort_upload(&self.key, &id);
+        }
+        OPEN_UPLOADS
+            .lock()
+            .retain(|(_, key, other)| (key, other) != (&self.key, &id));
+    }
+
     fn upload_part(&mut self) -> io::Result<()> {
         if self.parts.len() == UPLOAD_PARTS_MAX {
             let gigabytes = UPLOAD_PART_BYTES * UPLOAD_PARTS_MAX / 1_000_000_000;
             let reason = format!("object too large: the limit is {gigabytes} GB");
             return Err(io::Error::other(reason));
         }
-        let Bucket { store, runtime, .. } = &*self.bucket;
-        let id = match &self.id {
-            Some(id) => id,
+        let part = std::mem::replace(&mut self.part, new_part_buffer()).freeze();
+        let sent = match &self.started {
+            Some(_) => self.send_part(part),
             None => {
                 self.abort_earlier_uploads();
-                let id = runtime
-                    .block_on(store.create_multipart(&self.key))
-                    .map_err(to_io_error)?;
-                OPEN_UPLOADS
-                    .lock()
-                    .push((self.bucket.clone(), self.key.clone(), id.clone()));
-                self.id.insert(id)
+                let bucket = self.bucket.clone();
+                bucket.upload_with(|store| {
+                    self.start(store)
+                        .and_then(|()| self.send_part(part.clone()))
+                })
             }
         };
-        let part = std::mem::replace(&mut self.part, new_part_buffer()).freeze();
-        let sent = runtime.block_on(store.put_part(&self.key, id, self.parts.len(), part));
         self.exempt.set(0);
         failpoint("part-uploaded");
         sent.map(|part| self.parts.push(part)).map_err(to_io_error)
@@ -133,15 +164,17 @@ impl Write for Upload {
 
 impl BackupWriter for Upload {
     fn finish(&mut self) -> io::Result<()> {
-        if self.id.is_some() && !self.part.is_empty() {
+        if self.started.is_some() && !self.part.is_empty() {
             self.upload_part()?;
         }
-        let Bucket { store, runtime, .. } = &*self.bucket;
-        let stored = match &self.id {
-            Some(id) => {
-                runtime.block_on(store.complete_multipart(&self.key, id, self.parts.clone()))
+        let stored = match &self.started {
+            Some((id, store)) => {
+                let request = store.complete_multipart(&self.key, id, self.parts.clone());
+                self.bucket.runtime.block_on(request).map(drop)
             }
-            None => runtime.block_on(store.put(&self.key, std::mem::take(&mut self.part).freeze())),
+            None => self
+                .bucket
+                .put_object(&self.key, std::mem::take(&mut self.part).freeze()),
         };
         self.exempt.set(0);
         stored.map_err(to_io_error)?;
@@ -153,12 +186,6 @@ impl BackupWriter for Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        let Some(id) = &self.id else { return };
-        if !self.is_finished {
-            self.bucket.abort_upload(&self.key, id);
-        }
-        OPEN_UPLOADS
-            .lock()
-            .retain(|(_, key, other)| (key, other) != (&self.key, id));
+        self.close();
     }
 }

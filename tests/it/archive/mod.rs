@@ -1,6 +1,7 @@
 //! The archive, `quorate log`, and restores to a point in time.
 
 mod groups;
+mod objects;
 mod outages;
 mod points;
 mod tools;

@@ -16,6 +16,7 @@ mod node;
 #[path = "../../../src/rt/free_port.rs"]
 mod port;
 mod redis_server;
+mod s3_mock;
 mod s3_server;
 mod seed;
 mod server;
@@ -35,6 +36,7 @@ pub use network::LinkFaults;
 pub use node::{Node, NodeExit, program, run_to_exit, signal};
 pub use port::{PEER_OFFSET, free_port};
 pub use redis_server::Redis;
+pub use s3_mock::MockBucket;
 pub use s3_server::S3Server;
 pub use seed::{SeededRng, long_run_count, seed_from_env};
 pub use server::Server;

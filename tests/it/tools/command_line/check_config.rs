@@ -103,7 +103,7 @@ fn check_config_reports_every_error_and_warning() {
     checked.expect(1, "2 configuration errors");
     checked.expect(1, "backup-dir: missing bucket name");
     checked.expect(1, "warning: appendfsync no means durability");
-    let checked = run_quorate("check-config --backup-dir gs://bucket --pidfile missing/pid");
+    let checked = run_quorate("check-config --backup-dir /dev/null/backups --pidfile missing/pid");
     checked.expect(0, "the configuration is valid");
     assert_eq!(
         checked.stderr.matches("warning: ").count(),

@@ -3,9 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 
-use crate::kit::{Cluster, Redis, S3Server, Server, eventually, program, signal};
+use crate::kit::{Cluster, MockBucket, Redis, S3Server, Server, eventually, program, signal};
 
-use super::s3_mock::MockBucket;
 use super::targets::{connect, run_all};
 use super::{ToolOutput, path_str, run_quorate_with};
 
@@ -208,4 +207,61 @@ fn interrupted_uploads_leave_no_parts_on_an_s3_server() {
     assert!(export.status().unwrap().success() && has_upload());
     std::thread::sleep(std::time::Duration::from_secs(62));
     assert!(export.status().unwrap().success() && !has_upload());
+}
+
+#[test]
+fn uploads_get_a_checksum_once_the_bucket_demands_one() {
+    let (bucket, (server, from)) = (MockBucket::start(), start_server_with_one_key());
+    bucket.state().demands_checksums = true;
+    let run = |args: &[&str]| run_against_bucket(&bucket, "http", &[], args).expect_success();
+    run(&["export", "--from", &from, "s3://bucket/small.rdb"]);
+    // In JSON each of these bytes takes at least two.
+    run_all(&mut connect(server.port()), &["SETRANGE large 50000000 x"]);
+    run(&[
+        "export",
+        "--from",
+        &from,
+        "--format",
+        "jsonl",
+        "s3://bucket/large.jsonl",
+    ]);
+    let state = bucket.state();
+    assert!(state.parts.len() > 1 && state.objects.len() == 2);
+    assert!(state.objects["large.jsonl"].starts_with(b"{"));
+}
+
+#[test]
+fn a_download_resumes_for_as_long_as_it_advances() {
+    let (bucket, (server, from)) = (MockBucket::start(), start_server_with_one_key());
+    let lines = Vec::from_iter((0..500).map(|number| format!("SET key{number} value{number}")));
+    run_all(
+        &mut connect(server.port()),
+        &Vec::from_iter(lines.iter().map(String::as_str)),
+    );
+    let run = |args: &[&str]| run_against_bucket(&bucket, "http", &[], args);
+    run(&["export", "--from", &from, "s3://bucket/a.rdb"]).expect_success();
+    let size = bucket.state().objects["a.rdb"].len();
+    bucket.state().download_bytes_max = Some(size / 9);
+    let output = run(&["verify", "s3://bucket/a.rdb"]).expect_success();
+    assert!(output.contains("501"), "{output}");
+    bucket.state().download_bytes_max = Some(0);
+    assert!(
+        run(&["verify", "s3://bucket/a.rdb"])
+            .expect_failure()
+            .contains("a.rdb")
+    );
+}
+
+#[test]
+fn a_deletion_without_a_response_times_out() {
+    let (bucket, (_server, from)) = (MockBucket::start(), start_server_with_one_key());
+    bucket
+        .state()
+        .objects
+        .insert("quorate-20200101T000000Z.rdb".into(), Vec::new());
+    bucket.state().hung_deletions = Some(Vec::new());
+    let args = ["backup", "--from", &from, "s3://bucket", "--keep", "1"];
+    let output = run_against_bucket(&bucket, "http", &[], &args).expect_failure();
+    assert!(output.contains("timed out"), "{output}");
+    assert_eq!(bucket.state().objects.len(), 2);
 }

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use crate::kit::{
-    Cluster, Connection, Node, Redis, bulk, eventually, field, format_reply, free_port, integer, ok,
+    Cluster, Connection, MockBucket, Node, Redis, bulk, eventually, field, format_reply, free_port,
+    integer, ok,
 };
 
-use super::s3_mock::MockBucket;
 use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
 const FUNCTION_LIBRARY: &str =

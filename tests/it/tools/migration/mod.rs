@@ -17,7 +17,6 @@ mod replicas;
 mod restores;
 mod roles;
 mod round_trip;
-mod s3_mock;
 mod scans;
 mod targets;
 

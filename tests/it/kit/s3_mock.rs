@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::kit::Certificates;
+use super::Certificates;
 
 #[derive(Default)]
 pub struct BucketState {
@@ -22,6 +22,14 @@ pub struct BucketState {
     pub unfinished_uploads: BTreeMap<String, u8>,
     /// The number of requests that addressed this server as a proxy.
     pub proxied_requests: usize,
+    /// How often an archive's head was stored.
+    pub head_versions: usize,
+    /// Uploads need a checksum, as with Object Lock. Otherwise one with a checksum is refused, as by some stores.
+    pub demands_checksums: bool,
+    /// The connection of a download breaks after this many bytes.
+    pub download_bytes_max: Option<usize>,
+    /// If set, deletions get no response, and their connections are kept here.
+    pub hung_deletions: Option<Vec<TcpStream>>,
 }
 
 pub struct MockBucket {
@@ -32,7 +40,10 @@ pub struct MockBucket {
 
 impl MockBucket {
     pub fn start() -> MockBucket {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        MockBucket::on(TcpListener::bind("127.0.0.1:0").unwrap())
+    }
+
+    pub fn on(listener: TcpListener) -> MockBucket {
         let bucket = MockBucket {
             port: listener.local_addr().unwrap().port(),
             certificates: Certificates::new(),
@@ -46,6 +57,18 @@ impl MockBucket {
             }
         });
         bucket
+    }
+
+    /// The variables with which a process reaches the bucket.
+    pub fn environment(&self) -> [(&'static str, String); 3] {
+        [
+            ("AWS_ACCESS_KEY_ID", "dummy".into()),
+            ("AWS_SECRET_ACCESS_KEY", "dummy".into()),
+            (
+                "AWS_ENDPOINT_URL",
+                format!("http://127.0.0.1:{}", self.port),
+            ),
+        ]
     }
 
     pub fn state(&self) -> MutexGuard<'_, BucketState> {
@@ -74,9 +97,9 @@ fn serve_connection(
     let is_tunnel = match first {
         [TLS_HANDSHAKE] => {
             let session = ServerConnection::new(tls.clone()).map_err(io::Error::other)?;
-            serve_request(StreamOwned::new(session, socket), state)?
+            serve_request(StreamOwned::new(session, socket), socket, state)?
         }
-        _ => serve_request(socket, state)?,
+        _ => serve_request(socket, socket, state)?,
     };
     match is_tunnel {
         true => serve_connection(socket, tls, state),
@@ -85,7 +108,11 @@ fn serve_connection(
 }
 
 /// Answers one request. Returns whether it was a `CONNECT`.
-fn serve_request(stream: impl Read + Write, state: &Mutex<BucketState>) -> io::Result<bool> {
+fn serve_request(
+    stream: impl Read + Write,
+    socket: &TcpStream,
+    state: &Mutex<BucketState>,
+) -> io::Result<bool> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while stream.read_line(&mut head)? > 2 {}
@@ -103,15 +130,41 @@ fn serve_request(stream: impl Read + Write, state: &Mutex<BucketState>) -> io::R
         return Ok(true);
     }
     let (_, resource) = target.split_once("/bucket").expect("the bucket's name");
-    let reply = state.reply(method, resource, body);
-    let status = reply.as_ref().map_or("404 Not Found", |_| "200 OK");
-    let reply = reply.unwrap_or_default();
+    if let Some(sockets) = &mut state.hung_deletions
+        && resource.contains("?delete")
+    {
+        sockets.push(socket.try_clone()?);
+        return Ok(false);
+    }
+    let has_checksum = head.contains("\nx-amz-checksum-sha256: ");
+    let (mut status, mut reply) = match method == "PUT" && has_checksum != state.demands_checksums {
+        true => (
+            "400 Bad Request".into(),
+            b"<Error><Code>InvalidRequest</Code></Error>".to_vec(),
+        ),
+        false => match state.reply(method, resource, body) {
+            Some(reply) => ("200 OK".to_string(), reply),
+            None => ("404 Not Found".into(), Vec::new()),
+        },
+    };
+    let range = head
+        .lines()
+        .find_map(|line| line.strip_prefix("range: bytes=")?.split_once('-'));
+    if let Some(start) = range.map(|(start, _)| start.parse::<usize>().unwrap()) {
+        let size = reply.len();
+        status = format!(
+            "206 Partial Content\r\nContent-Range: bytes {start}-{}/{size}",
+            size - 1
+        );
+        reply.drain(..start);
+    }
     let headers = "ETag: \"1\"\r\nLast-Modified: Wed, 01 Jan 2020 00:00:00 GMT\r\n\
         Date: Wed, 01 Jan 2020 00:30:00 GMT\r\nConnection: close";
     let length = reply.len();
     let head = format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {length}\r\n\r\n");
     stream.write_all(head.as_bytes())?;
     if method != "HEAD" {
+        reply.truncate(state.download_bytes_max.unwrap_or(length));
         stream.write_all(&reply)?;
     }
     stream.flush().map(|()| false)
@@ -144,6 +197,7 @@ impl BucketState {
                 .remove(&key)
                 .map(|_| String::new())?,
             "PUT" if query.is_empty() => {
+                self.head_versions += usize::from(key.ends_with("/head"));
                 self.objects.insert(key, body);
                 String::new()
             }
