@@ -6,6 +6,7 @@ pub mod clock;
 pub mod compat;
 pub mod config;
 pub(crate) mod disk;
+pub mod duration;
 pub mod error;
 pub(crate) mod escape;
 pub mod glob;

@@ -2,15 +2,18 @@
 //! options.
 
 use std::path::Path;
+use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Command};
 
+use crate::base::duration;
 use crate::net::resp_client::{Endpoint, Url};
 use crate::net::tls::{self, ClientIdentity};
 
 use super::options::{PASSWORD_ENV, SOURCE_PASSWORD_ENV, SOURCE_PREFIX};
+use super::server_argument;
 
 /// A tool's parsed command line: its positional arguments, and its options as name-value pairs.
 pub struct Arguments {
@@ -24,7 +27,8 @@ impl Arguments {
     /// # Errors
     /// An error message that includes the usage text, if the arguments are invalid.
     pub fn parse(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
-        let (options, positional) = separate_options_from_positionals(&command, args);
+        let (mut options, mut positional) = separate_options_from_positionals(&command, args);
+        server_argument::normalize(&command, &mut options, &mut positional)?;
         let line = options.iter().map(String::as_str).chain(["--"]);
         let line = [command.get_name().to_string()].into_iter().chain(
             line.chain(positional.iter().map(String::as_str))
@@ -87,6 +91,19 @@ impl Arguments {
         self.value(name).map(number).transpose()
     }
 
+    /// An option's value as a duration. A bare number counts in `default_unit`.
+    ///
+    /// # Errors
+    /// If the value is not a duration.
+    pub fn duration(&self, name: &str, default_unit: Duration) -> Result<Option<Duration>, String> {
+        let parse = |text: &str| {
+            duration::parse(text, Some(default_unit)).ok_or_else(|| {
+                format!("{name} {text}: not a number, or a duration such as 90s or 7d")
+            })
+        };
+        self.value(name).map(parse).transpose()
+    }
+
     /// Like [`Arguments::endpoint`], but with the `--source-*` options.
     ///
     /// # Errors
@@ -112,7 +129,10 @@ impl Arguments {
             return Err("a database number in the URL is not supported here".into());
         }
         let wants_tls = url.as_ref().is_some_and(|url| url.wants_tls);
-        let mut endpoint = url.map_or_else(|| Endpoint::parse(text), |url| Ok(url.endpoint))?;
+        let mut endpoint = url.map_or_else(
+            || server_argument::parse_address(text),
+            |url| Ok(url.endpoint),
+        )?;
         let option = |name: &str| self.value(&format!("{prefix}{name}"));
         endpoint.user = option("user").map(Into::into).or(endpoint.user);
         endpoint.password = option("pass").map(Into::into).or(endpoint.password);
@@ -154,17 +174,22 @@ fn separate_options_from_positionals(
     args: &[String],
 ) -> (Vec<String>, Vec<String>) {
     let (mut options, mut positional) = (Vec::new(), Vec::new());
-    let mut args = args.iter();
+    let mut args = args.iter().peekable();
     while let Some(arg) = args.next() {
         let takes_value =
             |option: &Arg| option.get_id() == arg && option.get_action().takes_values();
+        let takes_value = command
+            .get_arguments()
+            .any(|option| !option.is_positional() && takes_value(option));
         if arg == "--" {
             positional.extend(args.by_ref().cloned());
-        } else if !arg.starts_with("--") && arg != "-h" {
-            positional.push(arg.clone());
-        } else if command.get_arguments().any(takes_value)
-            && let Some(value) = args.next()
+        } else if arg == "-h"
+            && (!takes_value || args.peek().is_none_or(|next| next.starts_with('-')))
         {
+            options.push("--help".into());
+        } else if !arg.starts_with("--") && !takes_value {
+            positional.push(arg.clone());
+        } else if takes_value && let Some(value) = args.next() {
             options.push(format!("{arg}={value}"));
         } else {
             options.push(arg.clone());

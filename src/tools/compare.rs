@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::Command;
 
+use crate::base::duration::MILLISECOND;
+
 use super::arguments::Arguments;
 use super::difference::{Verdict, compare_dumps};
 use super::options::{option, positional, with_two_server_options};
@@ -58,7 +60,9 @@ fn define_arguments(command: Command) -> Command {
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let sample = arguments.number("--sample")?.unwrap_or(u64::MAX);
     let mut comparison = Comparison {
-        expiry_tolerance_ms: arguments.number("--ttl-tolerance")?,
+        expiry_tolerance_ms: arguments
+            .duration("--ttl-tolerance", MILLISECOND)?
+            .map(|tolerance| tolerance.as_millis().try_into().unwrap_or(u64::MAX)),
         first: Servers::connect(&arguments.source_endpoint(&arguments.positional[0])?)?,
         second: Servers::connect(&arguments.endpoint(&arguments.positional[1])?)?,
         key_count: 0,

@@ -70,6 +70,7 @@ mod records;
 mod replay;
 mod restore;
 mod scan;
+mod server_argument;
 mod servers;
 mod snapshot;
 mod status;
@@ -142,7 +143,7 @@ impl Tool {
     fn command(&self) -> Command {
         let command = Command::new(self.name).about(self.summary);
         let command = command.bin_name(format!("quorate {}", self.name));
-        (self.define_arguments)(command.args_override_self(true))
+        server_argument::define((self.define_arguments)(command.args_override_self(true)))
     }
 
     fn run(&self, args: &[String]) -> Result<(), Failure> {
@@ -160,6 +161,7 @@ impl Tool {
             }
             EntryPoint::ServerArguments(_) => {}
         }
+        server_argument::check_help_was_meant(&[&[self.name.into()], args].concat())?;
         write_stdout(manual::tool_help(self).as_bytes());
         Ok(())
     }
@@ -183,7 +185,10 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
         errln!("quorate: no tool or configuration file '{word}'; did you mean '{name}'?");
     }
     match InfoFlag::from_args(args) {
-        Some(InfoFlag::Help) => write_stdout(manual::server_help().as_bytes()),
+        Some(InfoFlag::Help) => match server_argument::check_help_was_meant(args) {
+            Ok(()) => write_stdout(manual::server_help().as_bytes()),
+            Err(reason) => return Some(exit_code("quorate", Err(reason.into()))),
+        },
         Some(InfoFlag::Version) => write_stdout(help::version_text().as_bytes()),
         None => return similar.map(|_| ExitCode::FAILURE),
     }

@@ -18,7 +18,7 @@ pub const SOURCE_PASSWORD_ENV: &str = "QUORATE_SOURCE_AUTH";
 pub const LOCAL_SERVER: &str = "127.0.0.1:6379";
 
 pub const SERVER_ADDRESS_HELP: &str = "\
-A server is HOST:PORT, the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).";
+A server is HOST[:PORT], the path of a Unix socket, or redis://[USER:PASSWORD@]HOST[:PORT] (rediss:// for TLS).";
 
 pub const EXIT_STATUS_HELP: &str = "Exit status: 0 if everything arrived, 1 on failure, 3 if the tool finished but left something out.";
 

@@ -1,5 +1,7 @@
 //! The metadata of a configuration directive.
 
+use std::time::Duration;
+
 use super::table::Name;
 
 /// The type of a directive's value.
@@ -7,6 +9,12 @@ use super::table::Name;
 pub(super) enum ValueKind {
     /// An integer in an inclusive range.
     Int {
+        min: i64,
+        max: i64,
+    },
+    /// An integer count of `unit` in an inclusive range. It may also be given as a duration with units.
+    Time {
+        unit: Duration,
         min: i64,
         max: i64,
     },
@@ -18,7 +26,7 @@ pub(super) enum ValueKind {
     /// A time span with units, such as `90s` or `7d`. A bare number other than 0 needs a default unit.
     Duration {
         ms_min: u64,
-        default_unit: &'static str,
+        default_unit: Option<Duration>,
     },
     /// A byte size, or a percentage of the available memory such as `5%`.
     MemoryOrPercent,
@@ -110,6 +118,10 @@ impl Directive {
         match self.kind {
             ValueKind::Int { min, max } if max == i64::MAX => format!("{min}.."),
             ValueKind::Int { min, max } => format!("{min}..{max}"),
+            ValueKind::Time { min, max, .. } if max == i64::MAX => {
+                format!("{min}.., or a duration")
+            }
+            ValueKind::Time { min, max, .. } => format!("{min}..{max}, or a duration"),
             ValueKind::Memory { .. } => "bytes".into(),
             ValueKind::MemoryOrPercent => "bytes, or 0%..100%".into(),
             ValueKind::Duration { .. } => "duration, such as 30s or 7d".into(),

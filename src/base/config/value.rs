@@ -1,11 +1,14 @@
 //! Parsing and formatting of directive values.
 
+use std::time::Duration;
+
 use super::cluster::parse_addresses;
 use super::directive::{Directive, ValueKind};
 use super::keyspace_events::KeyspaceEvents;
 use super::level::{Consistency, Durability};
 use super::output_limit::OutputLimits;
 use super::words;
+use crate::base::duration;
 use crate::base::limits::DATABASES;
 
 /// The value of one setting.
@@ -165,6 +168,7 @@ fn parse_single_argument(kind: ValueKind, word: &str) -> Result<Value, String> {
                 .map_err(|_| "argument couldn't be parsed into an integer")?;
             check_range(value, min, max)
         }
+        ValueKind::Time { unit, min, max } => check_range(parse_time(word, unit)?, min, max),
         ValueKind::Memory { min, max } => {
             let bytes = parse_memory(word)
                 .and_then(|bytes| i64::try_from(bytes).ok())
@@ -221,17 +225,25 @@ fn parse_single_argument(kind: ValueKind, word: &str) -> Result<Value, String> {
     }
 }
 
-fn parse_duration_ms(word: &str, default_unit: &str) -> Option<u64> {
-    let unit = if word.parse::<f64>().is_ok() {
-        default_unit
-    } else {
-        ""
-    };
-    humantime::parse_duration(&format!("{word}{unit}"))
-        .ok()?
+fn parse_duration_ms(word: &str, default_unit: Option<Duration>) -> Option<u64> {
+    duration::parse(word, default_unit)?
         .as_millis()
         .try_into()
         .ok()
+}
+
+fn parse_time(word: &str, unit: Duration) -> Result<i64, String> {
+    if let Ok(count) = word.parse() {
+        return Ok(count);
+    }
+    let given = duration::parse(word, None).ok_or("argument couldn't be parsed into an integer")?;
+    let count = duration::count_of(given, unit).and_then(|count| count.try_into().ok());
+    count.ok_or_else(|| {
+        format!(
+            "argument must be a multiple of {}",
+            humantime::format_duration(unit)
+        )
+    })
 }
 
 fn check_range(value: i64, min: i64, max: i64) -> Result<Value, String> {

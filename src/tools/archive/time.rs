@@ -1,9 +1,10 @@
 //! Parses a time as people type it or copy it from a log. Anything that could mean two instants is refused.
 
-use chrono::{
-    DateTime, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveDateTime, NaiveTime, TimeZone,
-    Utc,
-};
+use chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime, Utc};
+use jiff::Timestamp;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+
+use crate::base::duration;
 
 const DATE_FORMATS: [&str; 8] = [
     "%Y-%m-%d",
@@ -45,8 +46,10 @@ pub fn parse(text: &str, now_ms: u64) -> Result<u64, &'static str> {
     let time_ms = if lower == "now" {
         now_ms as i64
     } else if let Some(span) = lower.strip_suffix(" ago").or(lower.strip_prefix('-')) {
-        let span = humantime::parse_duration(span)
-            .map_err(|_| "expected a span such as '90 seconds ago'")?;
+        if has_thousands_separator(&text) {
+            return Err("it is ambiguous; write the number without a comma");
+        }
+        let span = duration::parse(span, None).ok_or("expected a span such as '90 seconds ago'")?;
         now_ms as i64 - i64::try_from(span.as_millis()).map_err(|_| INVALID_ERROR)?
     } else if let Some(time_ms) = parse_unix_time(lower.trim_start_matches('@')) {
         time_ms
@@ -57,6 +60,25 @@ pub fn parse(text: &str, now_ms: u64) -> Result<u64, &'static str> {
         Err("it is ambiguous, or too early; write the date as YYYY-MM-DD")
     } else {
         Ok(time_ms as u64)
+    }
+}
+
+/// Whether a comma may group thousands, as in `1,200`. In `1,5` it can only be a decimal comma.
+fn has_thousands_separator(text: &str) -> bool {
+    let mut after_commas = text.split(',').skip(1);
+    after_commas.any(|rest| rest.bytes().take_while(u8::is_ascii_digit).count() == 3)
+}
+
+/// The zone of `TZ`, or else the machine's. chrono would silently replace one that it does not know.
+fn local_zone() -> Result<TimeZone, &'static str> {
+    let is_set = std::env::var_os("TZ").is_some();
+    match TimeZone::try_system() {
+        Ok(zone) if !zone.is_unknown() => Ok(zone),
+        _ if is_set => {
+            Err("TZ names no zone that this machine knows; correct it, or give an offset")
+        }
+        // Without /etc/localtime, as in many containers, the machine's clock shows UTC.
+        _ => Ok(TimeZone::UTC),
     }
 }
 
@@ -71,7 +93,7 @@ fn parse_unix_time(text: &str) -> Option<i64> {
 
 fn parse_calendar_time(text: &str, now: DateTime<Utc>) -> Result<i64, &'static str> {
     if let Some(rest) = text.strip_suffix(" local") {
-        return in_zone(rest, &Local, now);
+        return in_zone(rest, &local_zone()?, now);
     }
     let text = text.replace("gmt", "utc");
     // The offset wins in `UTC+2`, and in `+0000 UTC` as Go prints it.
@@ -88,7 +110,7 @@ fn parse_calendar_time(text: &str, now: DateTime<Utc>) -> Result<i64, &'static s
         .strip_suffix('z')
         .or((without_utc != text).then_some(&without_utc))
     {
-        return in_zone(rest, &Utc, now);
+        return in_zone(rest, &TimeZone::UTC, now);
     }
     let is_valid = |rest| parse_without_zone(rest, now.date_naive()).is_ok();
     match text.rsplit_once(' ') {
@@ -100,26 +122,33 @@ fn parse_calendar_time(text: &str, now: DateTime<Utc>) -> Result<i64, &'static s
     }
 }
 
-fn parse_offset(text: &str) -> Option<FixedOffset> {
+fn parse_offset(text: &str) -> Option<TimeZone> {
     let (sign, digits) = (&text[..1], text[1..].replace(':', ""));
     let padded = match digits.len() {
         1 | 2 => format!("{sign}{digits:0>2}00"),
         3 | 4 => format!("{sign}{digits:0>4}"),
         _ => return None,
     };
-    padded.parse().ok()
+    let seconds = padded.parse::<FixedOffset>().ok()?.local_minus_utc();
+    Some(Offset::from_seconds(seconds).ok()?.to_time_zone())
 }
 
-fn in_zone(text: &str, zone: &impl TimeZone, now: DateTime<Utc>) -> Result<i64, &'static str> {
-    match zone.from_local_datetime(&parse_without_zone(
-        text.trim(),
-        now.with_timezone(zone).date_naive(),
-    )?) {
-        MappedLocalTime::Single(time) => Ok(time.timestamp_millis()),
-        MappedLocalTime::Ambiguous(..) => {
+fn in_zone(text: &str, zone: &TimeZone, now: DateTime<Utc>) -> Result<i64, &'static str> {
+    let timestamp = |ms| Timestamp::from_millisecond(ms).map_err(|_| INVALID_ERROR);
+    let offset_now = zone.to_offset(timestamp(now.timestamp_millis())?);
+    let today = (now + chrono::Duration::seconds(offset_now.seconds().into())).date_naive();
+    let wall_ms = parse_without_zone(text.trim(), today)?
+        .and_utc()
+        .timestamp_millis();
+    match zone
+        .to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(wall_ms)?))
+        .offset()
+    {
+        AmbiguousOffset::Unambiguous { offset } => Ok(wall_ms - i64::from(offset.seconds()) * 1000),
+        AmbiguousOffset::Fold { .. } => {
             Err("it is ambiguous: this zone's clocks showed it twice; give an offset")
         }
-        MappedLocalTime::None => Err("this zone's clocks skipped it"),
+        AmbiguousOffset::Gap { .. } => Err("this zone's clocks skipped it"),
     }
 }
 
@@ -169,7 +198,7 @@ mod tests {
             2027-1-5 16:03 GMT+2|2027-01-05 14:03:00 +0000 UTC|20270105T140300Z|2027/01/05 14:03 UTC|\
             Tue, 05 Jan 2027 14:03:00 GMT|Tue Jan  5 14:03:00 UTC 2027|Tue Jan  5 02:03:00 PM UTC 2027|\
             5 January 2027 14:03 UTC|Jan 5, 2027, 2:03 PM UTC|05.01.2027 15:03 +01|today 14:03 UTC|\
-            yesterday 23:03 +09:00|1799157780|@1799157780|1799157780000|1799157780000999|90 minutes ago|1h 30m ago|-90m";
+            yesterday 23:03 +09:00|1799157780|@1799157780|1799157780000|1799157780000999|90 minutes ago|1h 30m ago|1,5 hours ago|-90m";
         for text in spellings.split('|') {
             assert_eq!(parse(text, NOW_MS), Ok(TIME_MS), "{text}");
         }
@@ -185,7 +214,7 @@ mod tests {
     #[test]
     fn ambiguous_and_invalid_times_are_refused() {
         let ambiguous = "2027-01-05 14:03|2027-01-05T14:03:00|2027-01-05|2027-01-05 UTC|14:03|14:03 UTC|yesterday|\
-            01/05/2027 14:03 UTC|27-01-05 14:03 UTC|2027-01-05 14:03 CST|20270105";
+            01/05/2027 14:03 UTC|27-01-05 14:03 UTC|2027-01-05 14:03 CST|20270105|1,200 seconds ago|-1,200s";
         for text in ambiguous.split('|') {
             assert!(
                 parse(text, NOW_MS).unwrap_err().contains("ambiguous"),

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use clap::Command;
 
+use crate::base::duration::SECOND;
 use crate::net::resp_client::{Endpoint, Reply};
 
 use super::arguments::Arguments;
@@ -88,7 +89,10 @@ fn define_arguments(command: Command) -> Command {
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let pause_duration = Duration::from_secs(arguments.number("--hold")?.unwrap_or(30).max(1));
+    let pause_duration = arguments
+        .duration("--hold", SECOND)?
+        .unwrap_or(30 * SECOND)
+        .max(SECOND);
     let source = arguments.source_endpoint(&arguments.positional[0])?;
     let target = arguments.endpoint(&arguments.positional[1])?;
     let mut cutover = Cutover {

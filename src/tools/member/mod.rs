@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Arg, Command};
 
 use crate::base::address::NodeAddress;
+use crate::base::duration::SECOND;
 use crate::node::health::{Member, Report, client_address};
 
 use super::arguments::Arguments;
@@ -100,7 +101,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let job = &Job {
         server: arguments.endpoint(arguments.value("--server").unwrap_or(LOCAL_SERVER))?,
-        timeout: Duration::from_secs(arguments.number("--timeout")?.unwrap_or(default_s)),
+        timeout: arguments
+            .duration("--timeout", SECOND)?
+            .unwrap_or(Duration::from_secs(default_s)),
     };
     let shuts_down = !arguments.has("--keep-running");
     match words[..] {

@@ -7,6 +7,7 @@ mod render;
 
 use std::time::Duration;
 
+use crate::base::duration::SECOND;
 use crate::base::limits::HEALTHY_LAG_ENTRIES_MAX;
 use crate::node::health::{Health, Report};
 
@@ -80,8 +81,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 fn parse_timeout(arguments: &Arguments) -> Result<Duration, String> {
-    let seconds = arguments.value("--timeout").map(str::parse);
-    match seconds.unwrap_or(Ok(TIMEOUT_DEFAULT_S)) {
+    let timeout = arguments.duration("--timeout", SECOND);
+    match timeout.map(|timeout| timeout.map_or(TIMEOUT_DEFAULT_S, |given| given.as_secs_f64())) {
         Ok(seconds @ 0.001..=TIMEOUT_MAX_S) => Ok(Duration::from_secs_f64(seconds)),
         _ => Err(format!(
             "--timeout: expected seconds, from 0.001 to {TIMEOUT_MAX_S}"

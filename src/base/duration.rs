@@ -1,0 +1,25 @@
+//! Durations as people type them, in settings and in the tools' options: `90s`, `1.5h`, `1h 30m`, `7d`.
+
+use std::time::Duration;
+
+pub const MICROSECOND: Duration = Duration::from_micros(1);
+pub const MILLISECOND: Duration = Duration::from_millis(1);
+pub const SECOND: Duration = Duration::from_secs(1);
+pub const MINUTE: Duration = Duration::from_secs(60);
+pub const DAY: Duration = Duration::from_secs(86_400);
+
+/// A bare number counts in `default_unit`. Without one, the only bare number is 0.
+pub fn parse(text: &str, default_unit: Option<Duration>) -> Option<Duration> {
+    match (text.parse::<f64>(), default_unit) {
+        (Ok(number), Some(unit)) => Duration::try_from_secs_f64(number * unit.as_secs_f64()).ok(),
+        _ => humantime::parse_duration(text).ok(),
+    }
+}
+
+/// `None` if `duration` is not a whole number of `unit`.
+pub fn count_of(duration: Duration, unit: Duration) -> Option<u64> {
+    let (nanos, unit) = (duration.as_nanos(), unit.as_nanos());
+    nanos
+        .is_multiple_of(unit)
+        .then(|| (nanos / unit).try_into().ok())?
+}
