@@ -55,6 +55,7 @@ mod scripts;
 mod settings;
 mod shared;
 mod source;
+pub mod standalone;
 mod transactions;
 mod users;
 pub mod version;

@@ -11,6 +11,7 @@ use crate::base::config::Durability;
 use crate::base::slot_set::SlotSet;
 use crate::data::rdb::{Entry, Item, SkippedEntry};
 use crate::net::resp_client::{Endpoint, Url};
+use crate::rt::failpoint;
 use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
 
 use super::arguments::Arguments;
@@ -126,7 +127,6 @@ pub fn import_into_directory(
     after_load: &AfterLoadHook<'_>,
 ) -> Result<(), Failure> {
     let with_path = |error: &dyn std::fmt::Display| format!("{directory}: {error}");
-    let path = Path::new(directory);
     let new_directory = NewDirectory::check(directory)?;
     let (mut source, filter) = open()?;
     // Put the node's Unix socket in a private temporary directory: its path must be short, and only this user may
@@ -136,29 +136,29 @@ pub fn import_into_directory(
         .tempdir();
     let private = private.map_err(|error| format!("cannot create a temporary folder: {error}"))?;
     let socket = private.path().join("socket").to_string_lossy().into_owned();
-    new_directory.create()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let node = Node::builder().dir(path).durability(Durability::Low);
-    let node = node.cores(cores.saturating_sub(1).max(1));
-    let node = node.setting("unixsocket", &socket).start();
-    let node = node.map_err(|error| with_path(&error))?;
-    let load = || {
-        node.ready().wait().map_err(|error| with_path(&error))?;
-        let target = Endpoint::parse(&socket)?;
-        let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
-        let mut omissions = source.load(arguments, loader, None)?;
-        after_load(&target, source.aux_fields(), &mut omissions)?;
-        // With a checkpoint, the first start has no log to replay.
-        let saved = node.execute(["SAVE"]).wait();
-        saved.map(|_| omissions).map_err(|error| with_path(&error))
-    };
-    let loaded = load();
-    let stopped = node.stop().wait().map_err(|error| with_path(&error));
-    if loaded.is_err() {
-        new_directory.clean_up();
-    }
-    let omissions = loaded?;
-    stopped?;
+    let omissions = new_directory.fill(|| {
+        let node = Node::builder()
+            .dir(new_directory.staging_path())
+            .durability(Durability::Low);
+        let node = node.cores(cores.saturating_sub(1).max(1));
+        let node = node.setting("unixsocket", &socket).start();
+        let node = node.map_err(|error| with_path(&error))?;
+        let load = || {
+            node.ready().wait().map_err(|error| with_path(&error))?;
+            let target = Endpoint::parse(&socket)?;
+            let loader = Loader::new(Pipeline::connect(&target, TIMEOUT)?, filter)?;
+            let mut omissions = source.load(arguments, loader, None)?;
+            failpoint("import-keys-loaded");
+            after_load(&target, source.aux_fields(), &mut omissions)?;
+            // With a checkpoint, the first start has no log to replay.
+            let saved = node.execute(["SAVE"]).wait();
+            saved.map(|_| omissions).map_err(|error| with_path(&error))
+        };
+        let loaded = load();
+        let stopped = node.stop().wait().map_err(|error| with_path(&error));
+        loaded.and_then(|omissions| stopped.and(Ok(omissions)))
+    })?;
     outln!("start a node with it: quorate --dir {directory}");
     omissions.finish(arguments)
 }

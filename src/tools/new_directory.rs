@@ -1,11 +1,36 @@
-//! The data directory that an import or a restore creates.
+//! The data directory that an import or a restore creates. It is complete, or no node starts on it.
+//!
+//! Its version file first marks it as unfinished. The data is written to a subfolder and then moved up, its own version
+//! file last. Renaming the whole directory would not work on the root of a volume.
 
 use std::fs;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use crate::base::slot_set::SlotSet;
-use crate::catalog::directory::RESTORED_SLOTS_FILE;
-use crate::storage::log::directory::{self, replace_file};
+use crate::catalog::directory::{
+    RESTORED_SLOTS_FILE, STORED_FILES, STORED_FOLDERS, VERSION_FILE, is_unfinished_restore,
+    mark_unfinished_restore,
+};
+use crate::catalog::standalone;
+use crate::rt::failpoint;
+use crate::storage::log::directory::{self, DirectoryLock, LOCK_FILE, replace_file};
+
+const STAGING_FOLDER: &str = "restoring";
+
+fn is_written_by_tool(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = name.strip_suffix(".partial").unwrap_or(&name);
+    let others = [
+        STAGING_FOLDER,
+        LOCK_FILE,
+        RESTORED_SLOTS_FILE,
+        standalone::FILE_NAME,
+    ];
+    [STORED_FOLDERS, STORED_FILES, others]
+        .as_flattened()
+        .contains(&name)
+}
 
 pub struct NewDirectory<'p> {
     path: &'p Path,
@@ -14,13 +39,19 @@ pub struct NewDirectory<'p> {
 
 impl NewDirectory<'_> {
     /// # Errors
-    /// The directory is not empty.
+    /// The directory holds anything but an interrupted attempt.
     pub fn check(text: &str) -> Result<NewDirectory<'_>, String> {
         let path = Path::new(text);
         if text.is_empty() {
             return Err("--dir is empty".into());
         }
-        if fs::read_dir(path).is_ok_and(|mut items| items.next().is_some()) {
+        let contents = directory::contents(path).unwrap_or_default();
+        let is_unfinished = is_unfinished_restore(path);
+        let is_left_over = |item: &PathBuf| {
+            is_unfinished && is_written_by_tool(item)
+                || item.ends_with(format!("{VERSION_FILE}.partial"))
+        };
+        if !contents.iter().all(is_left_over) {
             return Err(format!(
                 "{text}: directory not empty: name a new directory, or import into the running node with --to"
             ));
@@ -31,23 +62,73 @@ impl NewDirectory<'_> {
         })
     }
 
-    pub fn create(&self) -> Result<(), String> {
-        directory::create(self.path).map_err(|error| error.to_string())
+    /// Where the data is written.
+    pub fn staging_path(&self) -> PathBuf {
+        self.path.join(STAGING_FOLDER)
     }
 
     /// Records the restored slots, so that `--cluster-recover --as-group` can compare them with the group's.
     pub fn record_slots(&self, slots: &SlotSet) -> Result<(), String> {
         replace_file(self.path, RESTORED_SLOTS_FILE, slots.to_string().as_bytes())
-            .map_err(|error| format!("{}: {error}", self.path.display()))
+            .map_err(|error| self.describe(&error))
     }
 
-    /// Removes what a failed attempt has written. A directory that existed before is kept, with its owner and mode.
-    pub fn clean_up(&self) {
-        for item in fs::read_dir(self.path).into_iter().flatten().flatten() {
-            let _ = fs::remove_file(item.path()).or_else(|_| fs::remove_dir_all(item.path()));
+    /// Creates the directory from what `write` puts into [`NewDirectory::staging_path`].
+    ///
+    /// # Errors
+    /// If that or the disk fails. A directory that existed before is then left empty, with its owner and mode.
+    pub fn fill<T>(&self, write: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let describe = |error| self.describe(&error);
+        // A node may have started here while the source was checked.
+        NewDirectory::check(&self.path.to_string_lossy())?;
+        directory::create(self.path).map_err(|error| error.to_string())?;
+        if !is_unfinished_restore(self.path) {
+            mark_unfinished_restore(self.path).map_err(describe)?;
         }
-        if !self.has_existed {
-            let _ = fs::remove_dir(self.path);
+        let _lock = DirectoryLock::acquire(self.path).map_err(|error| error.to_string())?;
+        let attempt = || {
+            self.remove_data().map_err(describe)?;
+            directory::create(&self.staging_path()).map_err(|error| error.to_string())?;
+            let written = write()?;
+            self.publish().map(|()| written).map_err(describe)
+        };
+        attempt().inspect_err(|_| drop(self.clean_up()))
+    }
+
+    fn describe(&self, error: &io::Error) -> String {
+        format!("{}: {error}", self.path.display())
+    }
+
+    /// Removes what an attempt has written, except the mark and the lock.
+    fn remove_data(&self) -> io::Result<()> {
+        let mut paths = directory::contents(self.path)?;
+        paths.retain(|path| {
+            is_written_by_tool(path) && !path.ends_with(VERSION_FILE) && !path.ends_with(LOCK_FILE)
+        });
+        paths.iter().try_for_each(|path| directory::remove(path))
+    }
+
+    fn publish(&self) -> io::Result<()> {
+        let staging = self.staging_path();
+        directory::remove(&staging.join(LOCK_FILE))?;
+        let mut paths = directory::contents(&staging)?;
+        paths.sort_by_key(|path| path.ends_with(VERSION_FILE));
+        for path in paths {
+            fs::rename(&path, self.path.join(path.file_name().unwrap_or_default()))?;
+            directory::sync(self.path)?;
+            failpoint("restore-file-moved");
+        }
+        fs::remove_dir(staging)
+    }
+
+    fn clean_up(&self) -> io::Result<()> {
+        self.remove_data()?;
+        directory::sync(self.path)?;
+        directory::remove(&self.path.join(LOCK_FILE))?;
+        directory::remove(&self.path.join(VERSION_FILE))?;
+        match self.has_existed {
+            true => Ok(()),
+            false => fs::remove_dir(self.path),
         }
     }
 }

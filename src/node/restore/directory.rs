@@ -82,7 +82,6 @@ pub fn restore(
 ) -> Result<RestoreSummary, String> {
     let path = options.config.dir();
     let _lock = DirectoryLock::acquire(path).map_err(|error| error.to_string())?;
-    directory::mark_unfinished_restore(path).map_err(|error| write_error(path, &error))?;
     let store = Store::open(&path.join("checkpoint")).map_err(|error| error.to_string())?;
     store.allow_packed_rows();
     let index = plan.cuts.iter().map(|cut| cut.index).fold(1, u64::max);

@@ -70,8 +70,11 @@ pub fn run(arguments: &Arguments, slots: Option<SlotSet>) -> Result<(), Failure>
         .map_or(1, usize::from)
         .min(CORES_MAX);
     let options = RestoreOptions {
-        config: Config::from_pairs(&[("dir".into(), path.into()), ("port".into(), "0".into())])
-            .map_err(|error| error.to_string())?,
+        config: Config::from_pairs(&[
+            ("dir".into(), directory.staging_path().display().to_string()),
+            ("port".into(), "0".into()),
+        ])
+        .map_err(|error| error.to_string())?,
         shards: arguments
             .number("--cores")?
             .map_or(cpus, |cores| cores as usize),
@@ -104,13 +107,12 @@ pub fn run(arguments: &Arguments, slots: Option<SlotSet>) -> Result<(), Failure>
     }
     let mut progress = Progress::start("restoring", plan.stored_bytes()).counting("entries");
     let recorded = slots.filter(|_| !options.allows_missing_slots);
-    let restored = directory.create().and_then(|()| {
+    let summary = directory.fill(|| {
         recorded.map_or(Ok(()), |slots| directory.record_slots(&slots))?;
         restore(&plan, &options, &mut |entries, bytes| {
             progress.update_batch(entries, bytes)
         })
-    });
-    let summary = restored.inspect_err(|_| directory.clean_up())?;
+    })?;
     progress.finish(summary.entries, plan.stored_bytes());
     print_summary(&summary);
     outln!("start a node with it: quorate --dir {path}");

@@ -5,6 +5,8 @@ mod cert;
 mod check_config;
 mod folders;
 mod member;
+mod new_directories;
+mod spellings;
 mod status;
 
 use std::fs::{self, File};
