@@ -73,6 +73,12 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the leader's by {{ $value }} s"
 
+      - alert: QuorateCertificateExpiring
+        expr: quorate_tls_certificate_expiring == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} expires soon; quorate status names it"
+
       - alert: QuorateDiskSpaceLow
         expr: quorate_disk_available_bytes / quorate_disk_size_bytes < 0.15
         for: 5m

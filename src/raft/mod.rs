@@ -70,8 +70,7 @@ pub use lineage::{
 };
 pub use network::{
     Architecture, CallError, CheckpointProgress, ConnectError, PeerAuthSettings, PeerCall,
-    PeerCertificates, PeerConnection, PeerHandler, Transport, TransportCounters, TransportOptions,
-    response,
+    PeerConnection, PeerHandler, Transport, TransportCounters, TransportOptions, response,
 };
 
 /// Allocates the lookup tables that openraft's histograms share, once per process. They take 26 MB in a build that

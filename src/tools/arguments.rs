@@ -10,7 +10,7 @@ use clap::{Arg, Command};
 
 use crate::base::duration;
 use crate::net::resp_client::{Endpoint, Url};
-use crate::net::tls::{self, ClientIdentity};
+use crate::net::tls::{self, IdentityFiles};
 
 use super::options::{PASSWORD_ENV, SOURCE_PASSWORD_ENV, SOURCE_PREFIX};
 use super::server_argument;
@@ -153,7 +153,7 @@ impl Arguments {
         let client_identity = match (path(identity, "cert"), path(identity, "key")) {
             (None, None) => None,
             (None, Some(_)) => return Err(format!("{identity}key needs {identity}cert")),
-            (Some(certificate), key) => Some(ClientIdentity {
+            (Some(certificate), key) => Some(IdentityFiles {
                 certificate,
                 // One PEM file may hold both the certificate and the key.
                 key: key.unwrap_or(certificate),

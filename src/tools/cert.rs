@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -15,17 +16,19 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::RootCertStore;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::clock;
-use crate::net::tls::load_root_store;
+use crate::base::duration::{DAY, count_of};
+use crate::net::tls::{hosts_of, load_certificates};
 
 use super::arguments::Arguments;
 use super::options::{flag, option};
 use super::outcome::Failure;
-use super::output::outln;
+use super::output::{errln, outln};
 use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -41,7 +44,6 @@ also creates the CA, ca.pem and ca.key. Only their owner can read the keys. No n
 const DAYS_DEFAULT: u64 = 5 * 365;
 const DAYS_MAX: u64 = 10 * 365;
 const CA_DAYS: u64 = 30 * 365;
-const DAY: Duration = Duration::from_secs(86_400);
 
 /// The longest common name that X.509 allows.
 const COMMON_NAME_CHARS_MAX: usize = 64;
@@ -81,16 +83,17 @@ fn define_arguments(command: Command) -> Command {
         ))
         .arg(flag(
             "--renew",
-            "Replace existing certificates; their keys and the CA stay",
+            "Replace existing certificates; their keys and the CA stay, and a HOST alone keeps its further names",
         ))
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let directory = Path::new(arguments.value("--dir").unwrap_or("tls"));
-    let days = arguments.number("--days")?.unwrap_or(DAYS_DEFAULT);
-    if !(1..=DAYS_MAX).contains(&days) {
-        return Err(format!("--days: expected 1 to {DAYS_MAX}").into());
-    }
+    let days = arguments
+        .duration("--days", DAY)?
+        .map_or(Some(DAYS_DEFAULT), |given| count_of(given, DAY));
+    let days = days.filter(|days| (1..=DAYS_MAX).contains(days));
+    let days = days.ok_or_else(|| format!("--days: expected 1 to {DAYS_MAX}"))?;
     let subjects = parse_subjects(arguments)?;
     let paths =
         |name: &str| ["pem", "key"].map(|extension| directory.join(format!("{name}.{extension}")));
@@ -103,11 +106,12 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let [ca_path, ca_key_path] = paths("ca");
     let issuer = load_or_create_ca(&ca_path, &ca_key_path)?;
     let expiry = clock::format_utc(clock::now_ms() + days * DAY.as_millis() as u64);
-    for subject in &subjects {
+    for mut subject in subjects {
         let [path, key_path] = paths(subject.name);
+        let dropped = subject.inherit_hosts(&path);
         let key = load_or_create_key(&key_path)?;
         let certificate =
-            issue(subject, days, &key, &issuer).map_err(|error| path_error(&path, error))?;
+            issue(&subject, days, &key, &issuer).map_err(|error| path_error(&path, error))?;
         verify(&certificate, &ca_path)?;
         write_file(&path, &certificate.pem(), 0o644)?;
         outln!(
@@ -115,8 +119,36 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             path.display(),
             key_path.display()
         );
+        if !dropped.is_empty() {
+            errln!(
+                "{} is no longer valid for {}",
+                path.display(),
+                dropped.join(", ")
+            );
+        }
     }
     Ok(())
+}
+
+impl Subject<'_> {
+    /// A node that is given by one name keeps the others of its certificate at `path`. Returns the names that the new
+    /// certificate lacks.
+    fn inherit_hosts(&mut self, path: &Path) -> Vec<String> {
+        let mut others = load_certificates(path).map_or(Vec::new(), |chain| hosts_of(&chain[0]));
+        let normalized = |host: &str| {
+            host.parse()
+                .map_or(host.to_lowercase(), |ip: IpAddr| ip.to_string())
+        };
+        others.retain(|old| {
+            self.hosts
+                .iter()
+                .all(|new| normalized(new) != normalized(old))
+        });
+        if self.hosts.len() == 1 {
+            self.hosts.append(&mut others);
+        }
+        others
+    }
 }
 
 fn parse_subjects(arguments: &Arguments) -> Result<Vec<Subject<'_>>, String> {
@@ -225,10 +257,11 @@ fn issue(
 }
 
 fn verify(certificate: &Certificate, ca_path: &Path) -> Result<(), String> {
-    let (roots, provider) = (
-        load_root_store(Some(ca_path), None)?,
+    let (mut roots, provider) = (
+        RootCertStore::empty(),
         rustls::crypto::ring::default_provider(),
     );
+    roots.add_parsable_certificates(load_certificates(ca_path)?);
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), provider.into()).build();
     let verified = verifier

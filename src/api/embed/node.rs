@@ -156,6 +156,10 @@ impl Node {
         Ok(client_end)
     }
 
+    pub(crate) fn tls(&self) -> Arc<crate::net::tls::Credentials> {
+        self.0.node_state.tls.clone()
+    }
+
     /// Returns a recent snapshot of the ACL users and their rules.
     pub fn users(&self) -> Arc<Users> {
         self.0.node_state.users()

@@ -1,6 +1,6 @@
 //! The HTTP thread: listeners, TLS and timeouts.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::fmt;
 use std::io;
@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
 use futures::future::{AbortHandle, Abortable};
@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::api::embed::Node;
 use crate::base::config::Config;
 use crate::base::error::{Fatal, os_error_hint};
-use crate::net::tls::Settings;
+use crate::net::tls::Credentials;
 use crate::rt::socket::set_timeout;
 use crate::rt::{descriptor_budget, lower_priority};
 
@@ -45,7 +45,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// An HTTP server whose listeners are bound, but which is not serving yet.
 pub struct Server {
     listeners: Vec<TcpListener>,
-    tls: Option<ReloadingTlsConfig>,
+    tls: Option<Arc<Credentials>>,
     host_names: Vec<String>,
 }
 
@@ -60,7 +60,7 @@ impl Server {
             return Ok(None);
         }
         let tls = match config.http_tls() {
-            true => Some(ReloadingTlsConfig::load(config).map_err(Fatal::Setup)?),
+            true => Some(Credentials::load(config).map_err(Fatal::Setup)?),
             false => None,
         };
         Ok(Some(Server {
@@ -107,8 +107,15 @@ impl Server {
     }
 
     async fn run(self, node: Node, ended: oneshot::Receiver<Infallible>) {
+        // The node's credentials follow its reloads. An application may have given the node no HTTP settings, though.
+        let of_node = Some(node.tls()).filter(|tls| tls.https().is_some());
+        let tls = self.tls.map(|own| {
+            Rc::new(Https {
+                credentials: of_node.unwrap_or(own),
+                last_file_check: Cell::new(Instant::now()),
+            })
+        });
         let state = Rc::new(HttpState::new(node, self.host_names));
-        let tls = self.tls.map(|one| Rc::new(RefCell::new(one)));
         let connections = ConnectionTable::new(descriptor_budget().http_connections());
         for listener in self.listeners {
             match tokio::net::TcpListener::from_std(listener) {
@@ -144,7 +151,7 @@ impl fmt::Display for Server {
 async fn accept_connections(
     listener: tokio::net::TcpListener,
     state: Rc<HttpState>,
-    tls: Option<Rc<RefCell<ReloadingTlsConfig>>>,
+    tls: Option<Rc<Https>>,
     connections: Rc<ConnectionTable>,
 ) {
     let mut is_failing = false;
@@ -167,7 +174,7 @@ async fn accept_connections(
         let (abort, registration) = AbortHandle::new_pair();
         // If the table is full and has no idle connection to evict, the new socket is dropped, which closes it.
         if let Some(entry) = connections.admit(abort) {
-            let tls_config = tls.as_ref().map(|one| one.borrow_mut().current());
+            let tls_config = tls.as_ref().map(|one| one.current());
             let task = handle_connection(socket, address, tls_config, state.clone(), entry);
             spawn_local(Abortable::new(task, registration));
             // Yield, so that the task of a connection that `admit` evicted runs and closes its socket.
@@ -226,48 +233,19 @@ async fn serve_http(
     }
 }
 
-/// The server's TLS configuration, reloaded when its files change.
-struct ReloadingTlsConfig {
-    settings: Settings,
-    tls_config: Arc<ServerConfig>,
-    modified_times: [Option<SystemTime>; 2],
-    last_file_check: Instant,
+/// The source of each new connection's TLS configuration.
+struct Https {
+    credentials: Arc<Credentials>,
+    last_file_check: Cell<Instant>,
 }
 
-impl ReloadingTlsConfig {
-    fn load(config: &Config) -> Result<ReloadingTlsConfig, String> {
-        let settings = Settings::from_config(config).without_client_certificates();
-        Ok(ReloadingTlsConfig {
-            modified_times: settings.modified_times(),
-            tls_config: load_tls_config(&settings)?,
-            settings,
-            last_file_check: Instant::now(),
-        })
-    }
-
-    /// Returns the configuration for a new connection, after reloading it if necessary.
-    fn current(&mut self) -> Arc<ServerConfig> {
-        if self.last_file_check.elapsed() > CERTIFICATE_POLL_INTERVAL {
-            self.last_file_check = Instant::now();
-            let changed = self.settings.modified_times();
-            if changed != self.modified_times {
-                self.modified_times = changed;
-                match load_tls_config(&self.settings) {
-                    Ok(server) => self.tls_config = server,
-                    Err(reason) => {
-                        tracing::error!(
-                            "HTTPS reload failed; keeping the old certificate: {reason}"
-                        )
-                    }
-                }
-            }
+impl Https {
+    /// Returns the configuration for a new connection, after reloading it if its files have changed.
+    fn current(&self) -> Arc<ServerConfig> {
+        if self.last_file_check.get().elapsed() > CERTIFICATE_POLL_INTERVAL {
+            self.last_file_check.set(Instant::now());
+            self.credentials.reload_https_if_modified();
         }
-        self.tls_config.clone()
+        self.credentials.https().expect("settings with http-tls")
     }
-}
-
-fn load_tls_config(settings: &Settings) -> Result<Arc<ServerConfig>, String> {
-    let mut server = ServerConfig::clone(&*settings.load_server_config()?);
-    server.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(server.into())
 }

@@ -154,7 +154,7 @@ impl Config {
     pub fn cluster_certificates(&self) -> Option<[PathBuf; 3]> {
         let names = [Name::TlsCertFile, Name::TlsKeyFile, Name::TlsCaCertFile];
         let is_on = matches!(self.value(Name::TlsCluster), Value::Flag(true));
-        is_on.then(|| names.map(|name| self.show(name).into()))
+        is_on.then(|| names.map(|name| self.input_path(&self.show(name)).into()))
     }
 
     /// The address that this node advertises, if configured.

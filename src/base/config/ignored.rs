@@ -7,7 +7,7 @@
 use super::directive::{Directive, Effect, ValueKind};
 use super::table::{Name, int, memory};
 
-use Effect::{DefaultOnly, Fixed, Ignored};
+use Effect::{Fixed, Ignored};
 use ValueKind::{Flag, List, Text, Word};
 
 const ANY_INTEGER: ValueKind = int(i64::MIN, i64::MAX);
@@ -38,10 +38,6 @@ const OUTGOING_SOCKETS: Effect =
     Ignored("the kernel chooses the source address of connections to peers");
 const SYSLOG: Effect = Ignored("messages go to logfile or standard error");
 const SHUTDOWN: Effect = Ignored("shutdown always persists acknowledged writes");
-const CERTIFICATE_LOGIN: Effect = DefaultOnly(
-    "a client certificate does not select a user here, so its client would get the default user's \
-     permissions; use AUTH",
-);
 const TLS_RELOAD: Effect = Ignored("send SIGHUP or use CONFIG SET to reload certificates");
 const IMPORT_MODE: Effect = Ignored("keys always expire; use REPLICAOF or quorate import");
 const ZONE: Effect = Ignored("see zone");
@@ -81,7 +77,6 @@ pub(super) const IGNORED_DIRECTIVES: &[Directive] = &[
     ignored("tls-client-cert-file", "\"\"", Text, TLS_CLIENT_CERTIFICATE),
     ignored("tls-client-key-file", "\"\"", Text, TLS_CLIENT_CERTIFICATE),
     ignored("tls-client-key-file-pass", "\"\"", Text, TLS_CLIENT_CERTIFICATE),
-    ignored("tls-auth-clients-user", "off", Word(&["off", "CN", "URI"]), CERTIFICATE_LOGIN),
     ignored("tls-auto-reload-interval", "0", ANY_INTEGER, TLS_RELOAD),
     ignored("repl-disable-tcp-nodelay", "no", Flag, REPLICATION_DEFAULTS),
     ignored("repl-diskless-load", "disabled", Word(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]), REPLICA_BEHAVIOUR),

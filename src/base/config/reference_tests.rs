@@ -37,7 +37,7 @@ Configuration and ACL files of Redis up to 8.8 and Valkey up to 9.1 work, with t
 | another value for a fixed directive, such as `databases` | a notice; the value stays |
 | `*-lrm` eviction policies | a notice; `*-lru` is used |
 | `replicaof`; other modules | refused |
-| a restriction that cannot be enforced: `tls-auth-clients-user`, `resetdbs`, a `db=` rule that omits a database | refused |
+| a restriction that cannot be enforced: `resetdbs`, a `db=` rule that omits a database | refused |
 | an ACL rule that would read back differently, such as `+select\\|0 +@all` | refused |
 
 These directives are accepted and shown by `CONFIG GET`, but change nothing:

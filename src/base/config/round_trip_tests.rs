@@ -153,8 +153,6 @@ fn harmless_unsupported_directives_produce_a_notice() {
 #[test]
 fn directives_with_unenforceable_access_restrictions_are_rejected() {
     for (line, reason) in [
-        ("tls-auth-clients-user CN", "only 'off' is supported"),
-        ("tls-auth-clients-user URI", "only 'off' is supported"),
         (
             "loadmodule /usr/lib/libvalkey_ldap.so",
             "modules are not supported",
@@ -164,8 +162,6 @@ fn directives_with_unenforceable_access_restrictions_are_rejected() {
         let error = parse_config(line.as_bytes()).unwrap_err();
         assert!(error.contains(reason), "{line}: {error}");
     }
-    let result = Config::default().set(&[("tls-auth-clients-user", "CN")]);
-    assert!(result.is_err());
 }
 
 #[test]

@@ -40,6 +40,7 @@ pub enum Name {
     TlsCaCertFile,
     TlsCaCertDir,
     TlsAuthClients,
+    TlsAuthClientsUser,
     TlsProtocols,
     TlsCiphers,
     TlsCiphersuites,
@@ -170,8 +171,8 @@ impl Name {
         self.directive().name
     }
 
-    /// Whether the directive configures TLS for clients.
-    pub fn is_client_tls(self) -> bool {
+    /// Whether the directive configures TLS, other than by enabling it.
+    pub fn is_tls(self) -> bool {
         (Name::TlsCertFile as usize..=Name::TlsSessionCaching as usize).contains(&(self as usize))
     }
 
@@ -292,6 +293,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::TlsCaCertFile, "tls-ca-cert-file", "\"\"", Text, Runtime, "CA certificates that verify clients and peers, PEM."),
     directive(Name::TlsCaCertDir, "tls-ca-cert-dir", "\"\"", Text, Runtime, "Directory of CA certificates that verify clients."),
     directive(Name::TlsAuthClients, "tls-auth-clients", "yes", Word(&["yes", "no", "optional"]), Runtime, "Whether clients must present a certificate."),
+    directive(Name::TlsAuthClientsUser, "tls-auth-clients-user", "off", Word(&["CN", "URI", "off"]), Runtime, "Field of a client certificate that names the user as which the client is logged in."),
     directive(Name::TlsProtocols, "tls-protocols", "\"\"", Text, Runtime, "TLS versions for clients, TLSv1.2 and TLSv1.3; empty: both."),
     directive(Name::TlsCiphers, "tls-ciphers", "\"\"", Text, Runtime, "TLSv1.2 ciphers for clients, as an OpenSSL cipher list; empty: all."),
     directive(Name::TlsCiphersuites, "tls-ciphersuites", "\"\"", Text, Runtime, "TLSv1.3 cipher suites for clients, separated by colons; empty: all."),

@@ -81,6 +81,8 @@ pub struct ClientTls<'c> {
     pub ca_dir: &'c str,
     /// Whether clients must present a certificate: `yes`, `no` or `optional`.
     pub auth_clients: &'c str,
+    /// `CN`, `URI` or `off`.
+    pub user_field: &'c str,
     pub protocols: &'c str,
     pub ciphers: &'c str,
     pub cipher_suites: &'c str,
@@ -209,6 +211,7 @@ impl Config {
             ca_file: self.text_value(Name::TlsCaCertFile),
             ca_dir: self.text_value(Name::TlsCaCertDir),
             auth_clients: self.text_value(Name::TlsAuthClients),
+            user_field: self.text_value(Name::TlsAuthClientsUser),
             protocols: self.text_value(Name::TlsProtocols),
             ciphers: self.text_value(Name::TlsCiphers),
             cipher_suites: self.text_value(Name::TlsCiphersuites),

@@ -27,3 +27,8 @@ pub const CHECKPOINT_PROGRESS_LOG_MS: u64 = 5000;
 
 /// A checkpoint transfer without a chunk for this long is no longer reported as in progress.
 pub const CHECKPOINT_PROGRESS_IDLE_MS: u64 = 5000;
+
+/// A certificate's expiry is reported within the last quarter of its lifetime, but for 30 days at most. Automatic
+/// renewal usually happens before the last third.
+pub const CERTIFICATE_WARNING_LIFETIME_DIVISOR: u64 = 4;
+pub const CERTIFICATE_WARNING_S_MAX: u64 = 30 * 24 * 3600;

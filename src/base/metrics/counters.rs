@@ -69,6 +69,7 @@ counters! {
     acl_denied_commands,
     acl_denied_keys,
     acl_denied_channels,
+    acl_denied_certificates,
     /// Raft log entries that this node has proposed as leader, and writes that it has submitted to the log.
     entries_proposed,
     commands_proposed,
@@ -204,6 +205,7 @@ impl CoreMetrics {
         *match entry.reason {
             "auth" => &mut counters.auth_failures,
             "command" => &mut counters.acl_denied_commands,
+            "tls-cert" => &mut counters.acl_denied_certificates,
             "key" => &mut counters.acl_denied_keys,
             _ => &mut counters.acl_denied_channels,
         } += 1;

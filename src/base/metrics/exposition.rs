@@ -192,6 +192,7 @@ pub fn render_prometheus(snapshot: &MetricsSnapshot) -> String {
     write_disk_metrics(&mut page, snapshot);
     write_backup_metrics(&mut page, snapshot);
     write_archive_metrics(&mut page, snapshot);
+    write_certificate_metrics(&mut page, snapshot);
     write_command_metrics(&mut page, snapshot);
     write_database_metrics(&mut page, snapshot);
     write_histograms(&mut page, snapshot);
@@ -482,6 +483,17 @@ fn write_archive_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
         ("writer", "Whether this node writes the archive.", archive.is_writer.into()),
     ];
     write_prefixed_gauges(page, "quorate_archive_", &gauges);
+}
+
+fn write_certificate_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
+    let time_s = field_number(&snapshot.node, "node_certificate_expiry_time") as u64;
+    let is_due = !field_text(&snapshot.node, "node_certificate_warning").is_empty();
+    #[rustfmt::skip]
+    let gauges = [
+        ("expiry_timestamp_seconds", "Unix time at which the certificate in use, or a CA above it, expires; 0: no TLS.", time_s),
+        ("expiring", "Whether that is within 30 days and the last quarter of its lifetime.", is_due.into()),
+    ];
+    write_prefixed_gauges(page, "quorate_tls_certificate_", &gauges);
 }
 
 fn write_prefixed_gauges(page: &mut MetricsWriter, prefix: &str, gauges: &[(&str, &str, u64)]) {

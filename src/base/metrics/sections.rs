@@ -301,6 +301,10 @@ pub(super) fn write_stats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         .add("acl_access_denied_cmd", counters.acl_denied_commands)
         .add("acl_access_denied_key", counters.acl_denied_keys)
         .add("acl_access_denied_channel", counters.acl_denied_channels)
+        .add(
+            "acl_access_denied_tls_cert",
+            counters.acl_denied_certificates,
+        )
         .add("entries_proposed", counters.entries_proposed)
         .add("commands_proposed", counters.commands_proposed)
         .add("core_messages_sent", counters.core_messages_sent)

@@ -10,7 +10,6 @@ use quorate::base::config::{Config, Logging, RecoveryOptions, Startup, VERSION};
 use quorate::base::error::Fatal;
 use quorate::base::layout::Layout;
 use quorate::command;
-use quorate::net::tls::HandshakeThreadHandle;
 use quorate::node;
 use quorate::rt::signals::BlockedSignals;
 use quorate::rt::{self, CountingAllocator};
@@ -94,7 +93,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     if let Some(http) = &http {
         tracing::info!("HTTP on {http}");
     }
-    let handshakes = listening.handshakes().cloned();
+    let tls = listening.tls();
     let (node, running) = embed::start(Parts {
         config,
         layout,
@@ -112,7 +111,7 @@ fn run(config: Config) -> Result<(), Fatal> {
         let wait_for_stop_signal = || {
             while signals.wait() == libc::SIGHUP {
                 // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
-                handshakes.iter().for_each(HandshakeThreadHandle::reload);
+                tls.reload_or_log(None);
             }
         };
         wait_for_stop_signal();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::data::acl::{DEFAULT_USER_NAME, User};
+use crate::data::acl::{DEFAULT_USER_NAME, User, Users};
 
 /// The authentication state of a connection.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +17,8 @@ pub struct Login {
     login_ms: u64,
     /// `None` before the connection's first request.
     user: Option<Arc<User>>,
+    /// The users that the client's certificate names, until the first request.
+    certified_names: Box<[String]>,
 }
 
 impl Login {
@@ -54,8 +56,36 @@ impl Login {
         }
     }
 
-    /// Assigns the default user on the first request. That user may still require a password.
-    pub fn start_as_default_user(&mut self, default: &Arc<User>, now_ms: u64) {
+    /// The login of a new client whose certificate names these users.
+    pub fn with_certificate(names: Vec<String>) -> Login {
+        Login {
+            certified_names: names.into(),
+            ..Login::default()
+        }
+    }
+
+    /// The first enabled user that the client's certificate names, before the first request.
+    pub fn certified_user<'u>(&self, users: &'u Users) -> Option<&'u Arc<User>> {
+        let names = self.certified_names.iter();
+        names
+            .filter_map(|name| users.get(name.as_bytes()))
+            .find(|user| user.is_on())
+    }
+
+    /// Assigns a user on the first request: the one that the client's certificate names, or else the default user.
+    /// Returns the certificate's last name if none was of use.
+    pub fn start(&mut self, users: &Users, now_ms: u64) -> Option<String> {
+        let certified = self.certified_user(users);
+        let mut names = std::mem::take(&mut self.certified_names).into_vec();
+        match certified {
+            Some(user) => self.log_in(user.clone(), now_ms),
+            None => self.start_as_default_user(users.default_user(), now_ms),
+        }
+        names.pop().filter(|_| certified.is_none())
+    }
+
+    /// The default user may still require a password.
+    fn start_as_default_user(&mut self, default: &Arc<User>, now_ms: u64) {
         (self.is_authenticated, self.login_ms) = (default.is_open(), now_ms);
         self.update_user(default.clone());
     }
@@ -96,7 +126,7 @@ impl Login {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::acl::{CommandSet, RuleOptions, RuleTarget, Users};
+    use crate::data::acl::{CommandSet, RuleOptions, RuleTarget};
 
     const RULE_OPTIONS: RuleOptions = RuleOptions {
         name_resolver: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),

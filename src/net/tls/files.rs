@@ -1,20 +1,34 @@
-//! Reads certificates and keys from PEM files.
+//! Reads certificates from PEM files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
-use rustls::RootCertStore;
 use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use x509_parser::parse_x509_certificate;
 
-/// The PEM header of a key with legacy (not PKCS #8) encryption.
-const LEGACY_ENCRYPTION_HEADER: &str = "Proc-Type: 4,ENCRYPTED";
+use super::pem::{self, Section};
+
+/// The first byte of a file in DER or PKCS #12.
+const DER_SEQUENCE_TAG: u8 = 0x30;
 
 pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!("{}: {error}", path.display())
+}
+
+/// `converter` is the subcommand of `openssl` for the file's content.
+pub(super) fn read_sections(path: &Path, converter: &str) -> Result<Vec<Section>, String> {
+    let bytes = fs::read(path).map_err(|error| path_error(path, &error))?;
+    let sections = pem::parse(&bytes).map_err(|error| path_error(path, &error))?;
+    if sections.is_empty() && bytes.first() == Some(&DER_SEQUENCE_TAG) {
+        let file = path.display();
+        return Err(format!(
+            "{file}: not in PEM format; convert DER with: openssl {converter} -inform DER -in {file} -out NEW, and \
+             PKCS #12 with: openssl pkcs12 -in {file} -out NEW"
+        ));
+    }
+    Ok(sections)
 }
 
 /// Loads the certificates in a PEM file, which must have at least one. Uses blocking I/O.
@@ -22,42 +36,59 @@ pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
 /// # Errors
 /// If the file is unreadable or invalid. The message includes its path.
 pub fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let found: Vec<_> = found.map_err(|error| path_error(path, &error))?;
-    if found.is_empty() {
-        return Err(path_error(path, &"no certificate"));
+    let (file, mut found, mut left_out) = (path.display(), Vec::new(), None);
+    for Section { label, der, .. } in read_sections(path, "x509")? {
+        let is_plain = || parse_x509_certificate(&der).is_ok_and(|(rest, _)| rest.is_empty());
+        match &label[..] {
+            "CERTIFICATE" | "X509 CERTIFICATE" => found.push(der.into()),
+            "TRUSTED CERTIFICATE" if is_plain() => found.push(der.into()),
+            // Ignoring OpenSSL's trust settings could trust a CA that they reject.
+            "TRUSTED CERTIFICATE" => {
+                left_out = Some(format!(
+                    "{file}: certificates with trust settings are not supported; convert each with: openssl x509 \
+                     -in {file} -out NEW"
+                ));
+            }
+            "PKCS7" => {
+                left_out = Some(format!(
+                    "{file}: PKCS #7 is not supported; convert it with: openssl pkcs7 -print_certs -in {file} -out NEW"
+                ));
+            }
+            _ => {}
+        }
     }
+    if found.is_empty() {
+        return Err(left_out.unwrap_or_else(|| path_error(path, &"no certificate")));
+    }
+    left_out.inspect(|reason| tracing::warn!("{reason}"));
     Ok(found)
 }
 
-/// Whether the first certificate in a PEM file is valid for `host`, a name or an IP address. Uses blocking I/O.
+/// Whether the node's own certificate in a PEM file is valid for `host`, a name or an IP address. Uses blocking I/O.
 pub fn is_certificate_valid_for(path: &Path, host: &str) -> bool {
     let (Ok(chain), Ok(name)) = (load_certificates(path), ServerName::try_from(host)) else {
         return false;
     };
-    let certificate = ParsedCertificate::try_from(&chain[0]);
-    certificate.is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
+    // The file may list its CAs first; those name no host.
+    chain.iter().any(|der| {
+        ParsedCertificate::try_from(der).is_ok_and(|one| verify_server_name(&one, &name).is_ok())
+    })
 }
 
-/// Loads the CA certificates in `file` and in all files of `folder`. Uses blocking I/O.
+/// Loads the CA certificates in `file` and in all files of `folder`, each with its path. Uses blocking I/O.
 ///
 /// # Errors
 /// If `file` or `folder` is unreadable or invalid, or no certificate is found. The message includes the path.
-pub fn load_root_store(
+pub(super) fn load_ca_certificates(
     file: Option<&Path>,
     folder: Option<&Path>,
-) -> Result<RootCertStore, String> {
-    let mut store = RootCertStore::empty();
-    let mut add = |path: &Path, found: Vec<CertificateDer<'static>>| {
-        let mut found = found.into_iter();
-        found.try_for_each(|certificate| {
-            store
-                .add(certificate)
-                .map_err(|error| path_error(path, &error))
-        })
+) -> Result<Vec<(PathBuf, CertificateDer<'static>)>, String> {
+    let mut found = Vec::new();
+    let mut add = |path: &Path, certificates: Vec<CertificateDer<'static>>| {
+        found.extend(certificates.into_iter().map(|one| (path.to_owned(), one)));
     };
     if let Some(file) = file {
-        add(file, load_certificates(file)?)?;
+        add(file, load_certificates(file)?);
     }
     if let Some(folder) = folder {
         let items = fs::read_dir(folder).map_err(|error| path_error(folder, &error))?;
@@ -65,51 +96,11 @@ pub fn load_root_store(
         paths.sort();
         for path in paths {
             // Skip files without certificates, such as revocation lists.
-            if let Ok(found) = load_certificates(&path) {
-                add(&path, found)?;
-            }
+            add(&path, load_certificates(&path).unwrap_or_default());
         }
-        if store.is_empty() {
+        if found.is_empty() {
             return Err(path_error(folder, &"no certificate in any of its files"));
         }
     }
-    Ok(store)
-}
-
-/// Loads the private key in a PEM file. Uses blocking I/O, and takes about 0.1 s if the key must be decrypted with
-/// `password`.
-///
-/// # Errors
-/// If the file is unreadable or invalid. The message includes its path.
-pub fn load_private_key(
-    path: &Path,
-    password: Option<&str>,
-) -> Result<PrivateKeyDer<'static>, String> {
-    let text = fs::read(path).map_err(|error| path_error(path, &error))?;
-    if !contains(&text, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") {
-        if contains(&text, LEGACY_ENCRYPTION_HEADER.as_bytes()) {
-            let advice = "legacy key encryption is not supported; convert it with 'openssl pkcs8 -topk8 -in KEY \
-                 -out NEW'";
-            return Err(path_error(path, &advice));
-        }
-        return PrivateKeyDer::from_pem_slice(&text).map_err(|error| path_error(path, &error));
-    }
-    let password =
-        password.ok_or_else(|| path_error(path, &"the key is encrypted: set tls-key-file-pass"))?;
-    let text = String::from_utf8_lossy(&text);
-    let section = text
-        .find("-----BEGIN ENCRYPTED")
-        .map_or("", |start| &text[start..]);
-    let (_, document) =
-        SecretDocument::from_pem(section).map_err(|error| path_error(path, &error))?;
-    let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes());
-    let encrypted = encrypted.map_err(|error| path_error(path, &error))?;
-    let key = encrypted.decrypt(password);
-    let key =
-        key.map_err(|_| path_error(path, &"cannot decrypt the key with tls-key-file-pass"))?;
-    Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
-}
-
-fn contains(text: &[u8], part: &[u8]) -> bool {
-    memchr::memmem::find(text, part).is_some()
+    Ok(found)
 }

@@ -8,13 +8,12 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustls::ServerConfig;
-
 use crate::base::limits::TLS_HANDSHAKE_TIMEOUT_MS;
 use crate::base::sync::Mutex;
 use crate::rt::{descriptor_budget, lower_priority};
 
-use super::{Handshake, Session, Settings};
+use super::certificate::UserField;
+use super::{Credentials, Handshake, Session};
 
 /// Rate limit for logging failed handshakes: a port scanner causes thousands.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,6 +26,7 @@ pub type EstablishedCallback = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
 pub struct HandshakeThreadHandle(Arc<HandleInner>);
 
 struct HandleInner {
+    credentials: Arc<Credentials>,
     shared: Arc<SharedInbox>,
     /// Wakes the thread.
     wake_tx: UnixStream,
@@ -36,38 +36,27 @@ struct HandleInner {
 
 struct SharedInbox(Mutex<Inbox>);
 
-/// The configuration and the requests that other threads pass to the handshake thread.
+/// The requests that other threads pass to the handshake thread.
+#[derive(Default)]
 struct Inbox {
-    tls_config: Arc<ServerConfig>,
-    settings: Settings,
-    /// The certificate and key files must be reloaded.
-    needs_reload: bool,
     accepted_sockets: Vec<(TcpStream, EstablishedCallback)>,
     should_stop: bool,
 }
 
 impl HandshakeThreadHandle {
-    /// Loads the certificate and key files that `settings` names, with blocking I/O. The thread is not spawned until
-    /// [`HandshakeThreadHandle::start`] is called.
+    /// The thread is not spawned until [`HandshakeThreadHandle::start`] is called.
     ///
     /// # Errors
-    /// If the settings or the files are invalid.
-    pub fn new(settings: Settings) -> Result<HandshakeThreadHandle, String> {
-        let tls_config = settings.load_server_config()?;
+    /// If the process is out of descriptors.
+    pub fn new(credentials: Arc<Credentials>) -> Result<HandshakeThreadHandle, String> {
         let (wake_tx, wake_rx) = UnixStream::pair().map_err(|error| error.to_string())?;
         for end in [&wake_tx, &wake_rx] {
             end.set_nonblocking(true)
                 .map_err(|error| error.to_string())?;
         }
-        let inbox = Inbox {
-            tls_config,
-            settings,
-            needs_reload: false,
-            accepted_sockets: Vec::new(),
-            should_stop: false,
-        };
         Ok(HandshakeThreadHandle(Arc::new(HandleInner {
-            shared: Arc::new(SharedInbox(Mutex::new(inbox))),
+            credentials,
+            shared: Arc::new(SharedInbox(Mutex::default())),
             wake_tx,
             wake_rx: Mutex::new(Some(wake_rx)),
         })))
@@ -80,11 +69,11 @@ impl HandshakeThreadHandle {
     pub fn start(&self) -> io::Result<()> {
         let wake_rx = self.0.wake_rx.lock().take();
         if let Some(wake_rx) = wake_rx {
-            let shared = self.0.shared.clone();
+            let (shared, credentials) = (self.0.shared.clone(), self.0.credentials.clone());
             let thread = std::thread::Builder::new().name("handshakes".into());
             thread.spawn(move || {
                 lower_priority();
-                HandshakeThread::new(shared, wake_rx).run();
+                HandshakeThread::new(shared, wake_rx, credentials).run();
             })?;
         }
         Ok(())
@@ -98,21 +87,6 @@ impl HandshakeThreadHandle {
             .lock()
             .accepted_sockets
             .push((socket, on_established));
-        self.0.wake();
-    }
-
-    /// Applies these settings to new connections; existing ones are unaffected. If the files are invalid, the error is
-    /// logged and the old configuration stays.
-    pub fn reconfigure(&self, settings: Settings) {
-        let mut inbox = self.0.shared.0.lock();
-        (inbox.settings, inbox.needs_reload) = (settings, true);
-        drop(inbox);
-        self.0.wake();
-    }
-
-    /// Reloads the certificate and key files with the current settings.
-    pub fn reload(&self) {
-        self.0.shared.0.lock().needs_reload = true;
         self.0.wake();
     }
 }
@@ -135,6 +109,7 @@ impl Drop for HandleInner {
 struct PendingHandshake {
     socket: TcpStream,
     handshake: Handshake,
+    user_field: Option<UserField>,
     on_established: EstablishedCallback,
     sent_bytes: usize,
     is_done: bool,
@@ -212,7 +187,7 @@ impl PendingHandshake {
 struct HandshakeThread {
     shared: Arc<SharedInbox>,
     wake_rx: UnixStream,
-    tls_config: Arc<ServerConfig>,
+    credentials: Arc<Credentials>,
     /// The handshakes in progress, in arrival order, which is also deadline order.
     pending: Vec<PendingHandshake>,
     failure_logged_at: Option<Instant>,
@@ -220,12 +195,15 @@ struct HandshakeThread {
 }
 
 impl HandshakeThread {
-    fn new(shared: Arc<SharedInbox>, wake_rx: UnixStream) -> HandshakeThread {
-        let tls_config = shared.0.lock().tls_config.clone();
+    fn new(
+        shared: Arc<SharedInbox>,
+        wake_rx: UnixStream,
+        credentials: Arc<Credentials>,
+    ) -> HandshakeThread {
         HandshakeThread {
             shared,
             wake_rx,
-            tls_config,
+            credentials,
             pending: Vec::new(),
             failure_logged_at: None,
             unlogged_failures: 0,
@@ -284,31 +262,22 @@ impl HandshakeThread {
         match progress {
             Ok(HandshakeProgress::Pending) => self.pending.push(connection),
             Ok(HandshakeProgress::Done) => {
-                let session = Box::new(connection.handshake.into_session());
+                let mut session = Box::new(connection.handshake.into_session());
+                if let Some(field) = connection.user_field {
+                    session.read_user_names(field);
+                }
                 (connection.on_established)(connection.socket, session);
             }
             Err(reason) => self.log_failure(connection.socket.peer_addr().ok(), &reason),
         }
     }
 
-    /// Handles reload requests and new connections. Returns false if the thread should exit.
+    /// Handles new connections. Returns false if the thread should exit.
     fn drain_inbox(&mut self) -> bool {
         let mut inbox = self.shared.0.lock();
         let accepted = std::mem::take(&mut inbox.accepted_sockets);
-        let needs_reload = std::mem::take(&mut inbox.needs_reload);
-        let (settings, should_stop) = (inbox.settings.clone(), inbox.should_stop);
+        let should_stop = inbox.should_stop;
         drop(inbox);
-        if needs_reload {
-            match settings.load_server_config() {
-                Ok(tls_config) => {
-                    self.tls_config = tls_config;
-                    tracing::info!("TLS certificates for clients reloaded");
-                }
-                Err(reason) => {
-                    tracing::error!("TLS reload failed; keeping the old certificate: {reason}")
-                }
-            }
-        }
         for (socket, on_established) in accepted {
             self.start_handshake(socket, on_established);
         }
@@ -316,7 +285,8 @@ impl HandshakeThread {
     }
 
     fn start_handshake(&mut self, socket: TcpStream, on_established: EstablishedCallback) {
-        let handshake = match Handshake::new(self.tls_config.clone()) {
+        let (tls_config, user_field) = self.credentials.clients().expect("a node with a TLS port");
+        let handshake = match Handshake::new(tls_config) {
             Ok(handshake) => handshake,
             Err(reason) => return self.log_failure(None, &reason),
         };
@@ -331,6 +301,7 @@ impl HandshakeThread {
         let mut connection = PendingHandshake {
             socket,
             handshake,
+            user_field,
             on_established,
             sent_bytes: 0,
             is_done: false,

@@ -1,9 +1,12 @@
-//! TLS for clients: certificate and key files, server and client configurations, the server side of the handshake, and
-//! record encryption.
+//! TLS: certificate and key files, the configurations for clients, peers and other servers, the server side of a
+//! client's handshake, and record encryption.
 //!
 //! ```text
 //! File           Purpose                                                 Runs on
-//! settings.rs    builds the server configuration from the settings       any thread, at startup and on reload
+//! credentials.rs holds a node's current configurations, and reloads them any thread
+//! settings.rs    builds configurations from the settings                 any thread, at startup and on reload
+//! identity.rs    loads the chain and key to present, and their expiry    the same
+//! trust.rs       verifies the other side's certificate                   wherever a handshake runs
 //! handshakes.rs  does the socket I/O of all clients' handshakes          the dedicated handshake thread
 //! handshake.rs   the state of one handshake, without I/O                 the dedicated handshake thread
 //! outgoing.rs    builds the configuration for connecting to servers      any thread that may block
@@ -15,22 +18,32 @@
 //! - A client's handshake is bounded in buffered bytes and in time.
 //! - No error message or log line contains a key file's contents or its password.
 //!
-//! TLS between nodes is in `raft/network/channel.rs`, because it needs both sides of the handshake and has few
-//! connections. It uses `files.rs` to read its certificates.
+//! The handshakes between nodes are in `raft/network/channel.rs`, because they need both sides and are few.
 
+mod certificate;
 mod cipher_list;
+mod credentials;
 mod files;
+#[cfg(test)]
+mod form_tests;
 mod handshake;
 mod handshakes;
+mod identity;
+mod key;
 mod outgoing;
+mod pem;
 mod session;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod trust;
 
-pub use files::{is_certificate_valid_for, load_certificates, load_private_key, load_root_store};
+pub use certificate::hosts_of;
+pub use credentials::{Credentials, PeerTlsConfig, reload_count};
+pub use files::{is_certificate_valid_for, load_certificates};
 pub use handshake::Handshake;
 pub use handshakes::HandshakeThreadHandle;
-pub use outgoing::{ClientIdentity, client_config, client_config_without_roots};
+pub use identity::IdentityFiles;
+pub use outgoing::{client_config, client_config_without_roots};
 pub use session::Session;
 pub use settings::Settings;

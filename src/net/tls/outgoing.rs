@@ -4,16 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::crypto::ring::default_provider;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 
-use super::files::{load_certificates, load_private_key, load_root_store, path_error};
-
-/// A client certificate, with its key and the key's password.
-pub struct ClientIdentity<'p> {
-    pub certificate: &'p Path,
-    pub key: &'p Path,
-    pub password: Option<&'p str>,
-}
+use super::files::load_ca_certificates;
+use super::identity::{Identity, IdentityFiles};
+use super::trust::Trust;
 
 /// Builds a client configuration that trusts the CAs in `file` and `folder`, or the system's CAs if neither is given.
 /// Uses blocking I/O.
@@ -23,13 +18,21 @@ pub struct ClientIdentity<'p> {
 pub fn client_config(
     file: Option<&Path>,
     folder: Option<&Path>,
-    identity: Option<ClientIdentity<'_>>,
+    identity: Option<IdentityFiles<'_>>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let roots = match (file, folder) {
-        (None, None) => system_roots()?,
-        _ => load_root_store(file, folder)?,
+    let authorities = load_ca_certificates(file, folder)?;
+    let trust = match (file, folder) {
+        (None, None) => Trust::of_roots(system_roots()?),
+        _ => Trust::of(&authorities)?,
     };
-    build_config(roots, identity)
+    let builder = builder()?.dangerous();
+    let builder = builder.with_custom_certificate_verifier(trust.server_verifier()?);
+    Ok(Arc::new(match identity {
+        None => builder.with_no_client_auth(),
+        Some(files) => {
+            builder.with_client_cert_resolver(Identity::load(&files, &authorities)?.resolver())
+        }
+    }))
 }
 
 /// Builds a configuration that trusts no server, for a client that requires a TLS configuration but makes only
@@ -38,7 +41,8 @@ pub fn client_config(
 /// # Errors
 /// The same as for [`client_config`].
 pub fn client_config_without_roots() -> Result<Arc<ClientConfig>, String> {
-    build_config(RootCertStore::empty(), None)
+    let builder = builder()?.with_root_certificates(RootCertStore::empty());
+    Ok(builder.with_no_client_auth().into())
 }
 
 /// Loads the system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` point to.
@@ -54,21 +58,8 @@ fn system_roots() -> Result<RootCertStore, String> {
     Ok(store)
 }
 
-fn build_config(
-    roots: RootCertStore,
-    identity: Option<ClientIdentity<'_>>,
-) -> Result<Arc<ClientConfig>, String> {
+fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?;
-    let builder = builder.with_root_certificates(roots);
-    Ok(Arc::new(match identity {
-        None => builder.with_no_client_auth(),
-        Some(identity) => {
-            let chain = load_certificates(identity.certificate)?;
-            let key = load_private_key(identity.key, identity.password)?;
-            let built = builder.with_client_auth_cert(chain, key);
-            built.map_err(|error| path_error(identity.certificate, &error))?
-        }
-    }))
+    builder.map_err(|error| error.to_string())
 }

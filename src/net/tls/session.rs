@@ -5,6 +5,8 @@ use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
 
+use super::certificate::{UserField, user_names};
+
 /// The maximum plaintext size of one TLS record, and the maximum number of bytes that encryption adds to it.
 const RECORD_PLAINTEXT_BYTES_MAX: usize = 16 * 1024;
 const RECORD_OVERHEAD_BYTES_MAX: usize = 64;
@@ -20,6 +22,8 @@ pub struct Session {
     outgoing: Vec<u8>,
     peer_closed: bool,
     has_failed: bool,
+    /// The ACL users that the client's certificate names.
+    pub user_names: Vec<String>,
 }
 
 impl Session {
@@ -36,7 +40,13 @@ impl Session {
             outgoing: Vec::new(),
             peer_closed,
             has_failed: false,
+            user_names: Vec::new(),
         }
+    }
+
+    pub(super) fn read_user_names(&mut self, field: UserField) {
+        let certificate = self.connection.peer_certificates().and_then(<[_]>::first);
+        self.user_names = certificate.map_or(Vec::new(), |der| user_names(der, field));
     }
 
     /// Takes the plaintext that arrived with the end of the handshake.

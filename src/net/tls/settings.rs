@@ -1,4 +1,4 @@
-//! TLS settings for client connections, and the rustls server configuration built from them.
+//! A node's TLS settings, and the rustls configurations for clients that are built from them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,31 +6,48 @@ use std::time::SystemTime;
 
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{
+    CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
+};
 
 use crate::base::config::Config;
 use crate::base::limits::TLS_SESSIONS_MAX;
 
+use super::certificate::UserField;
 use super::cipher_list;
-use super::files::{load_certificates, load_private_key, load_root_store, path_error};
+use super::files::load_ca_certificates;
+use super::identity::{Identity, IdentityFiles};
+use super::outgoing::client_config;
+use super::trust::Trust;
 
-/// The `tls-*` directives, except the port.
+/// The `tls-*` directives.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Settings {
-    certificate: PathBuf,
+    pub(super) uses: Uses,
+    pub(super) certificate: PathBuf,
     key: PathBuf,
     key_password: Option<String>,
     ca_file: Option<PathBuf>,
     ca_dir: Option<PathBuf>,
     client_auth: ClientAuth,
+    pub(super) user_field: Option<UserField>,
     /// Protocol names such as `TLSv1.3`; empty for all safe ones.
     protocols: String,
     /// Colon-separated cipher names for TLS 1.2 and for TLS 1.3; empty for all safe ones.
     ciphers: [String; 2],
     caches_sessions: bool,
+}
+
+/// Which of a node's listeners use TLS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Uses {
+    pub clients: bool,
+    pub https: bool,
+    pub peers: bool,
 }
 
 /// Whether clients must present a certificate (`tls-auth-clients`).
@@ -47,6 +64,16 @@ impl Settings {
         let texts = config.client_tls();
         let path = |text: &str| (!text.is_empty()).then(|| config.input_path(text).into());
         Settings {
+            uses: Uses {
+                clients: config.tls_port() != 0,
+                https: config.http_port() != 0 && config.http_tls(),
+                peers: config.cluster_certificates().is_some() && config.peer_port().is_some(),
+            },
+            user_field: match texts.user_field {
+                "CN" => Some(UserField::CommonName),
+                "URI" => Some(UserField::Uri),
+                _ => None,
+            },
             certificate: config.input_path(texts.certificate).into(),
             key: config.input_path(texts.key).into(),
             key_password: texts.key_password.map(Into::into),
@@ -63,51 +90,85 @@ impl Settings {
         }
     }
 
-    /// The same settings, for clients that authenticate by password instead of a certificate.
-    pub fn without_client_certificates(self) -> Settings {
-        Settings {
-            client_auth: ClientAuth::Disabled,
-            ..self
-        }
-    }
-
     /// The modification times of the certificate and key files.
-    pub fn modified_times(&self) -> [Option<SystemTime>; 2] {
+    pub(super) fn modified_times(&self) -> [Option<SystemTime>; 2] {
         let modified = |path: &PathBuf| std::fs::metadata(path).ok()?.modified().ok();
         [modified(&self.certificate), modified(&self.key)]
     }
 
-    /// Reads the certificate and key files with blocking I/O, and builds the server configuration.
+    fn identity_files(&self) -> Option<IdentityFiles<'_>> {
+        let is_set = !self.certificate.as_os_str().is_empty() && !self.key.as_os_str().is_empty();
+        is_set.then(|| IdentityFiles {
+            certificate: &self.certificate,
+            key: &self.key,
+            password: self.key_password.as_deref(),
+        })
+    }
+
+    pub(super) fn load_identity(&self) -> Result<Identity, String> {
+        let files = self.identity_files();
+        let files = files.ok_or("TLS for clients needs tls-cert-file and tls-key-file")?;
+        // Whoever needs the CAs for verification reports their errors.
+        let authorities = load_ca_certificates(self.ca_file.as_deref(), self.ca_dir.as_deref());
+        Identity::load(&files, &authorities.unwrap_or_default())
+    }
+
+    pub(super) fn load_peer_authorities(
+        &self,
+    ) -> Result<Vec<(PathBuf, CertificateDer<'static>)>, String> {
+        let file = self
+            .ca_file
+            .as_deref()
+            .ok_or("tls-ca-cert-file is not set")?;
+        load_ca_certificates(Some(file), None)
+    }
+
+    /// Reads the files with blocking I/O, and builds the configuration for connecting to another server.
+    ///
+    /// # Errors
+    /// A one-line message if a file is invalid.
+    pub fn load_outgoing_config(&self) -> Result<Arc<ClientConfig>, String> {
+        let (file, folder) = (self.ca_file.as_deref(), self.ca_dir.as_deref());
+        client_config(file, folder, self.identity_files())
+    }
+
+    /// Reads the files with blocking I/O, and builds the configuration of `tls-port`.
     ///
     /// # Errors
     /// A one-line message if a setting or file is invalid or missing.
     pub fn load_server_config(&self) -> Result<Arc<ServerConfig>, String> {
-        if self.certificate.as_os_str().is_empty() || self.key.as_os_str().is_empty() {
-            return Err("TLS for clients needs tls-cert-file and tls-key-file".into());
-        }
+        self.client_port_config(&self.load_identity()?)
+    }
+
+    pub(super) fn client_port_config(
+        &self,
+        identity: &Identity,
+    ) -> Result<Arc<ServerConfig>, String> {
+        self.server_config(identity, self.client_verifier()?)
+            .map(Arc::new)
+    }
+
+    /// HTTP clients authenticate by password, never by a certificate.
+    pub(super) fn https_config(&self, identity: &Identity) -> Result<Arc<ServerConfig>, String> {
+        let mut server = self.server_config(identity, None)?;
+        server.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(server.into())
+    }
+
+    fn server_config(
+        &self,
+        identity: &Identity,
+        verifier: Option<Arc<dyn ClientCertVerifier>>,
+    ) -> Result<ServerConfig, String> {
         let versions = parse_protocols(&self.protocols)?;
-        let provider = Arc::new(self.crypto_provider(&versions)?);
-        let verifier = self.client_verifier(&provider)?;
-        let chain = load_certificates(&self.certificate)?;
-        let key = load_private_key(&self.key, self.key_password.as_deref())?;
-        let invalid = |error: rustls::Error| path_error(&self.certificate, &error);
-        let builder = ServerConfig::builder_with_provider(provider);
+        let invalid = |error: rustls::Error| error.to_string();
+        let builder = ServerConfig::builder_with_provider(self.crypto_provider(&versions)?.into());
         let builder = builder.with_protocol_versions(&versions).map_err(invalid)?;
         let builder = match verifier {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
         };
-        let server = builder.with_single_cert(chain, key);
-        let mut server = server.map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => {
-                let key = self.key.display();
-                path_error(
-                    &self.certificate,
-                    &format!("the key in {key} does not match the certificate"),
-                )
-            }
-            error => invalid(error),
-        })?;
+        let mut server = builder.with_cert_resolver(identity.resolver());
         match self.caches_sessions {
             true => {
                 server.ticketer = Ticketer::new().map_err(invalid)?;
@@ -118,32 +179,22 @@ impl Settings {
                 server.send_tls13_tickets = 0;
             }
         }
-        Ok(server.into())
+        Ok(server)
     }
 
-    fn client_verifier(
-        &self,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
-        if self.client_auth == ClientAuth::Disabled {
-            return Ok(None);
+    fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
+        let (file, folder) = (self.ca_file.as_deref(), self.ca_dir.as_deref());
+        match self.client_auth {
+            ClientAuth::Disabled => Ok(None),
+            _ if file.or(folder).is_none() => {
+                let text = "client certificates are required, but no CA is configured: set tls-ca-cert-file or \
+                     tls-ca-cert-dir, or tls-auth-clients no";
+                Err(text.into())
+            }
+            auth => Trust::of(&load_ca_certificates(file, folder)?)?
+                .client_verifier(auth == ClientAuth::Optional)
+                .map(Some),
         }
-        let (file, folder) = (&self.ca_file, &self.ca_dir);
-        let Some(ca_path) = file.as_ref().or(folder.as_ref()) else {
-            let text = "client certificates are required, but no CA is configured: set tls-ca-cert-file or \
-                 tls-ca-cert-dir, or tls-auth-clients no";
-            return Err(text.into());
-        };
-        let roots = Arc::new(load_root_store(file.as_deref(), folder.as_deref())?);
-        let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
-        let builder = match self.client_auth {
-            ClientAuth::Optional => builder.allow_unauthenticated(),
-            _ => builder,
-        };
-        let verifier = builder
-            .build()
-            .map_err(|error| path_error(ca_path, &error))?;
-        Ok(Some(verifier))
     }
 
     /// A crypto provider with only the configured ciphers. Their configured order is ignored, because the client's

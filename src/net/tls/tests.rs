@@ -11,6 +11,7 @@ use rustls::pki_types::ServerName;
 use rustls::version::TLS12;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, SupportedProtocolVersion};
 
+use super::key::load_private_key;
 use super::*;
 use crate::base::config::Config;
 
@@ -49,6 +50,10 @@ impl Fixture {
 
     /// TLS settings that use the fixture's certificate files, with the directives in `extra` applied on top.
     fn settings(&self, extra: &[(&str, &str)]) -> Settings {
+        Settings::from_config(&self.config(extra))
+    }
+
+    fn config(&self, extra: &[(&str, &str)]) -> Config {
         let (certificate, key) = (self.path("server.pem"), self.path("server.key"));
         let mut pairs = vec![
             ("tls-cert-file", &certificate[..]),
@@ -60,16 +65,21 @@ impl Fixture {
             .into_iter()
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect();
-        Settings::from_config(&Config::from_pairs(&pairs).unwrap())
+        Config::from_pairs(&pairs).unwrap()
+    }
+
+    fn roots(&self) -> rustls::RootCertStore {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(self.issuer.der().clone()).unwrap();
+        roots
     }
 
     fn client_tls_config(&self, versions: &[&'static SupportedProtocolVersion]) -> ClientConfig {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let authorities = load_root_store(Some(Path::new(&self.path("ca.pem"))), None).unwrap();
         ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .unwrap()
-            .with_root_certificates(authorities)
+            .with_root_certificates(self.roots())
             .with_no_client_auth()
     }
 }
@@ -257,7 +267,7 @@ fn settings_restrict_client_auth_protocols_and_ciphers() {
         ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_root_certificates(load_root_store(Some(Path::new(&ca)), None).unwrap())
+            .with_root_certificates(fixture.roots())
             .with_client_auth_cert(chain, key)
             .unwrap()
     };
@@ -378,14 +388,15 @@ fn an_encrypted_key_needs_its_password() {
     ]);
     let text = fs::read_to_string(&old).unwrap();
     assert!(text.contains("Proc-Type"), "{text}");
-    let error = load_private_key(Path::new(&old), Some("s3cret")).unwrap_err();
-    assert!(error.contains("openssl pkcs8"), "{error}");
+    assert!(load_private_key(Path::new(&old), Some("s3cret")).is_ok());
+    assert!(load_private_key(Path::new(&old), Some("other")).is_err());
 }
 
 #[test]
 fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     let fixture = Fixture::new();
-    let handshakes = HandshakeThreadHandle::new(fixture.settings(&[])).unwrap();
+    let credentials = Credentials::load(&fixture.config(&[("tls-port", "1")])).unwrap();
+    let handshakes = HandshakeThreadHandle::new(credentials.clone()).unwrap();
     handshakes.start().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (sender, receiver) = channel();
@@ -430,11 +441,11 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     assert_eq!(run_handshake(), first);
     fixture.write_certificate("server");
     assert_eq!(run_handshake(), first);
-    handshakes.reload();
+    credentials.reload(None).unwrap();
     let second = run_handshake();
     assert_ne!(second, first);
     // A failed reload keeps the old certificate.
     fs::write(fixture.path("server.key"), "").unwrap();
-    handshakes.reload();
+    credentials.reload(None).unwrap_err();
     assert_eq!(run_handshake(), second);
 }

@@ -61,7 +61,7 @@ impl Listeners {
                 plain: config.port(),
                 tls: config.tls_port(),
             },
-            certificate_file: config.client_tls().certificate.into(),
+            certificate_file: config.input_path(config.client_tls().certificate).into(),
         }
     }
 

@@ -118,10 +118,7 @@ impl CoreScripts {
             return None;
         }
         if session.login.user().is_none() {
-            let default = users.default_user();
-            session
-                .login
-                .start_as_default_user(default, clock::now_ms());
+            session.login.start(users, clock::now_ms());
         }
         let reply = match spec.name {
             "auth" => {

@@ -26,6 +26,7 @@ use crate::data::acl::Users;
 use crate::data::keyspace::VictimSearch;
 use crate::features::eventual::{EventualRunner, EventualState};
 use crate::net::resp::Error;
+use crate::net::tls::Credentials;
 use crate::node::cluster::view::ClusterView;
 use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
@@ -61,6 +62,7 @@ pub struct Engine {
     /// Whether `users` is current enough to authenticate clients.
     pub(in crate::node) are_users_known: bool,
     pub(in crate::node) user_source: UserSource,
+    pub(in crate::node) tls: Arc<Credentials>,
     /// Unix time at the start of the iteration.
     pub(in crate::node) now_ms: u64,
     /// Unix time at which this core last handled work that does not wait for the log, such as a read. A blocking fsync
@@ -245,6 +247,7 @@ impl Engine {
                 groups.attach_event_filter(shared.event_filter.clone());
             }
         }
+        let tls = shared.tls.clone();
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let sentinel_clients =
             SentinelClients::new(shared.has_sentinel_clients.clone(), raft.as_ref());
@@ -288,6 +291,7 @@ impl Engine {
             users: Arc::default(),
             are_users_known: false,
             user_source,
+            tls,
         }
     }
 

@@ -7,6 +7,7 @@ use crate::base::metrics::CommandLogKind;
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
+use crate::net::tls::Credentials;
 use crate::node::groups::events::SharedEventFilter;
 use crate::node::groups::usage::PartitioningStats;
 use crate::node::order::memory_usage::MemoryUsage;
@@ -29,6 +30,7 @@ pub struct SharedState {
     pub change_feed: Option<FeedWriter>,
     /// The file in which the node saves its ACL users; `None` on a simulated disk.
     pub user_file: Option<Arc<UserFile>>,
+    pub tls: Arc<Credentials>,
     pub memory: MemoryUsage,
     /// Statistics for partitioning: shard sizes, and commands that splitting the Raft group would affect.
     pub usage: PartitioningStats,
@@ -54,6 +56,7 @@ impl SharedState {
             event_filter: SharedEventFilter::default(),
             change_feed: None,
             user_file: None,
+            tls: Arc::default(),
             next_command_log_ids: Arc::default(),
             next_acl_log_id: Arc::default(),
             scripts: ScriptWatch::default(),

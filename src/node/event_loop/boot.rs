@@ -36,6 +36,7 @@ use crate::base::error::{Fatal, os_error_hint};
 use crate::base::layout::Layout;
 use crate::catalog;
 use crate::features::changes::FeedWriter;
+use crate::net::tls::Credentials;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
@@ -80,6 +81,7 @@ pub fn start<F, M>(
     config: Config,
     layout: Layout,
     cpus: Vec<usize>,
+    tls: Arc<Credentials>,
     frontend: M,
 ) -> Result<Running, Fatal>
 where
@@ -104,7 +106,7 @@ where
     let stop = Arc::new(AtomicBool::new(false));
     let undrained = Arc::new(AtomicUsize::new(layout.cores));
     let (frontend, mut shared) = (Arc::new(frontend), SharedState::new(layout.cores));
-    shared.backend = backend;
+    (shared.backend, shared.tls) = (backend, tls);
     shared.user_file = Some(UserFile::open(&directory));
     let feed_bytes = config.change_feed_bytes();
     if feed_bytes > 0 {
@@ -348,7 +350,8 @@ impl CoreStartParams {
         let raft = match store {
             None => None,
             Some(store) => {
-                let start = start_raft(&self.config, self.layout, Arc::new(store), parker.clone());
+                let (store, tls) = (Arc::new(store), self.shared.tls.clone());
+                let start = start_raft(&self.config, self.layout, store, tls, parker.clone());
                 Some(ring.drive(start).await?)
             }
         };

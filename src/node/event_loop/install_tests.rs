@@ -139,7 +139,13 @@ impl TestNode {
                 shard_samples: shared_states.clone(),
             })
         };
-        let node = start(config, Layout::new(shards, false), Vec::new(), front)?;
+        let node = start(
+            config,
+            Layout::new(shards, false),
+            Vec::new(),
+            Default::default(),
+            front,
+        )?;
         Ok(TestNode {
             node,
             jobs: sender,

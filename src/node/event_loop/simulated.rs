@@ -112,7 +112,8 @@ impl SimulatedNode {
         let log_write_done = disks.log_write_done;
         let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
         let parker = parkers[layout.raft_core].clone();
-        let raft = start_raft_with_storage(&config, layout, storage, parker).await?;
+        let raft =
+            start_raft_with_storage(&config, layout, storage, Arc::default(), parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
         let groups = raft.groups.clone();
         let (events, listener) = unbounded();

@@ -181,6 +181,7 @@ fn self_reported_problems(node: &NodeInfo) -> Vec<(Kind, String)> {
         ),
         (Kind::BACKUP_FAILED, "backup failed", "backup_trouble"),
         (Kind::ARCHIVE_FAILED, "archiving failed", "archive_error"),
+        (Kind::CERTIFICATE_EXPIRES, "TLS", "node_certificate_warning"),
         (
             Kind::SLOTS_LOCKED,
             "slots stay locked by transactions of silent groups",

@@ -72,6 +72,7 @@ kinds! {
     MEMORY_FULL = "memory_full", Degraded, "Raise maxmemory, delete keys, or choose another maxmemory-policy.";
     DIVERGENCE = "divergence", Degraded,
         "See the keys with RAFT DIFF. Once another node leads, start the one that differs with an empty directory.";
+    CERTIFICATE_EXPIRES = "certificate_expires", Degraded, "Replace the file with a renewed certificate, and send the node SIGHUP.";
     CLOCK_SKEW = "clock_skew", Degraded, "Synchronize the clocks, for example with NTP.";
     VOTE_WITHHELD = "vote_withheld", Degraded, "Start all voters, and wait until it has caught up.";
     BACKUP_FAILED = "backup_failed", Degraded, "Check its access to backup-dir; it retries by itself.";

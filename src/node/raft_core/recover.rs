@@ -22,6 +22,7 @@ use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::{Fatal, WITHHELD_VOTE_MESSAGE};
 use crate::base::slot_set::SlotSet;
 use crate::catalog;
+use crate::net::tls::Credentials;
 use crate::node::cluster::membership::{self, generate_id};
 use crate::node::cluster::probe::{self, LogEnd};
 use crate::node::cluster::withheld_vote;
@@ -196,7 +197,8 @@ pub async fn recover_with_storage(
     };
     let mut group =
         GroupRecovery::load(&meta, &survivor, recovery, version).map_err(Fatal::Setup)?;
-    let transport = listen(config, local.id, true, false).await?;
+    let tls = Credentials::load(config).map_err(Fatal::Setup)?;
+    let transport = listen(config, tls, local.id, true, false).await?;
     let transport = transport.expect("a node with an address listens");
     let probe = VoterSurvey::run(&transport, local, &survivor, end, withholds_vote);
     let (survey_result, ()) = join(

@@ -22,6 +22,7 @@ use crate::catalog::version;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::net::discovery::PeerDiscovery;
+use crate::net::tls::Credentials;
 use crate::node::archive::ArchiveSource;
 use crate::node::cluster::access_reports::AccessReports;
 use crate::node::cluster::acks::AckWaiters;
@@ -41,8 +42,8 @@ use crate::node::order::forwarded::AcceptedCalls;
 use crate::node::order::sequencer::Sequencer;
 use crate::node::peer_dispatch::PeerDispatcher;
 use crate::raft::{
-    Architecture, Group, GroupOptions, Member, PeerAuthSettings, PeerCertificates, Transport,
-    TransportOptions, VoteStore,
+    Architecture, Group, GroupOptions, Member, PeerAuthSettings, Transport, TransportOptions,
+    VoteStore,
 };
 use crate::rt::{self, Parker};
 use crate::storage::checkpoint::Store;
@@ -171,6 +172,7 @@ pub async fn start_raft(
     config: &Config,
     layout: Layout,
     store: Arc<Store>,
+    tls: Arc<Credentials>,
     parker: Parker,
 ) -> Result<RaftCore, Fatal> {
     // Report a bad address before opening any files.
@@ -187,7 +189,7 @@ pub async fn start_raft(
             LogBackend::Fjall => "fjall",
         },
     };
-    start_raft_with_storage(config, layout, storage, parker).await
+    start_raft_with_storage(config, layout, storage, tls, parker).await
 }
 
 impl PersistentState {
@@ -205,6 +207,7 @@ pub async fn start_raft_with_storage(
     config: &Config,
     layout: Layout,
     storage: PersistentState,
+    tls: Arc<Credentials>,
     parker: Parker,
 ) -> Result<RaftCore, Fatal> {
     let is_new = storage.check_startable(config)?;
@@ -226,10 +229,9 @@ pub async fn start_raft_with_storage(
     state_machine.load_group_map(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
     let is_core_shared = raft_core_serves_clients(layout);
-    let transport = listen(config, local.id, address.is_some(), is_core_shared).await?;
-    let votes = Rc::new(MetaVoteStore(meta.clone()));
-    let (entries, network) = (log.clone(), transport.clone());
-    let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
+    let transport = listen(config, tls, local.id, address.is_some(), is_core_shared).await?;
+    let (votes, network) = (Rc::new(MetaVoteStore(meta.clone())), transport.clone());
+    let group = Group::start(options, log.clone(), votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
     let acks: Rc<_> = AckWaiters::new(group.clone(), log.clone(), transport.clone()).into();
     let discovery = start_discovery(config, &address)?;
@@ -412,6 +414,7 @@ fn group_options(
 /// Listens for peers, if the node has a peer address.
 pub(super) async fn listen(
     config: &Config,
+    tls: Arc<Credentials>,
     node_id: u64,
     has_address: bool,
     core_is_shared: bool,
@@ -419,8 +422,13 @@ pub(super) async fn listen(
     if !has_address {
         return Ok(None);
     }
-    if let Err(warning) = membership::check_certificate_name(config) {
-        tracing::warn!("{warning}");
+    match (
+        membership::check_certificate_name(config),
+        membership::advertised_address(config),
+    ) {
+        (Err(warning), _) => tracing::warn!("{warning}"),
+        (Ok(()), Ok(Some(address))) if tls.peers().is_some() => tls.require_host(address.host),
+        _ => {}
     }
     let bind = config.bind();
     let host = bind
@@ -442,14 +450,7 @@ pub(super) async fn listen(
             true => Architecture::ANY,
             false => Architecture::local(),
         },
-        certificates: config
-            .cluster_certificates()
-            .map(|[certificate, key, ca_certificates]| PeerCertificates {
-                certificate,
-                key,
-                key_password: config.key_password().map(Into::into),
-                ca_certificates,
-            }),
+        tls,
         shared_core_heartbeat_interval: core_is_shared.then(|| config.cluster_heartbeat()),
         scratch_dir: config.dir().to_path_buf(),
     })

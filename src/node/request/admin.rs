@@ -7,7 +7,6 @@ use crate::command::acl_replies::config_file_line;
 use crate::command::{CATALOG_CHANGE_ID, command, configure, mutation};
 use crate::features::eventual;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
-use crate::net::tls;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{
     Continuation, CoreRequest, CoreResponse, Gather, to_each_core,
@@ -170,9 +169,12 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         );
         return reply_now(client, Err(Error::new(text)));
     }
-    if config.tls_port() != 0
-        && let Some(name) = changes.local.iter().find(|name| name.is_client_tls())
-        && let Err(reason) = tls::Settings::from_config(&config).load_server_config()
+    let is_local = changes.cluster_wide.is_empty() && changes.password.is_none();
+    if !is_local && acl::catalog_write_must_wait(engine, client) {
+        return Flow::Retry;
+    }
+    if let Some(name) = changes.local.iter().find(|name| name.is_tls())
+        && let Err(reason) = engine.tls.reload(Some(&config))
     {
         return reply_now(
             client,
@@ -191,11 +193,8 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     let local = changes.local;
     let has_local_changes = !local.is_empty() || changes.password.is_some();
     let query = CoreRequest::ChangeAllCores(CoreRequest::Configure(pairs.collect(), local).into());
-    if changes.cluster_wide.is_empty() && changes.password.is_none() {
+    if is_local {
         return engine.query_raft_core(client, request.id, query, Continuation::ConfigSet);
-    }
-    if acl::catalog_write_must_wait(engine, client) {
-        return Flow::Retry;
     }
     // Apply the node-local settings without waiting for the cores' responses. They take effect by the time that the
     // cluster-wide settings are committed.

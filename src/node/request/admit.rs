@@ -332,11 +332,20 @@ impl Engine {
                 return (!is_open || !is_allowed_while_loading(spec))
                     .then(|| self.users_unknown_error());
             }
-            let default = self.users.default_user();
-            client
+            if let Some(name) = client
                 .session
                 .login
-                .start_as_default_user(default, self.leader_now_ms());
+                .start(&self.users, self.leader_now_ms())
+            {
+                let denial = AclDenial {
+                    reason: "tls-cert",
+                    context: "toplevel",
+                    object: b"",
+                    user: name.as_bytes(),
+                    client: client.client_list_line(),
+                };
+                self.outbox.record_denial(&mut self.metrics, denial);
+            }
         }
         let login = &client.session.login;
         let user = login.user().filter(|_| !login.is_unrestricted())?;
@@ -450,7 +459,9 @@ impl Engine {
     pub fn is_unauthenticated(&self, client: &Client) -> bool {
         let login = &client.session.login;
         let user = login.user().unwrap_or(self.users.default_user());
-        !login.is_unrestricted() && login.needs_auth(user)
+        !login.is_unrestricted()
+            && login.needs_auth(user)
+            && login.certified_user(&self.users).is_none()
     }
 
     /// Checks the ACL rules of the queued commands again at `EXEC`, and replaces each denied command with its error.

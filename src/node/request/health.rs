@@ -114,6 +114,14 @@ impl Engine {
                 Vec::from_iter(lock_holders.iter().map(u16::to_string)).join(" "),
             ),
             ("console_url", console_url.unwrap_or_default()),
+            (
+                "certificate_expiry_time",
+                self.tls.expiry_s().unwrap_or(0).to_string(),
+            ),
+            (
+                "certificate_warning",
+                self.tls.expiry_warning(self.now_ms).unwrap_or_default(),
+            ),
         ]
         .map(|(name, value)| (format!("node_{name}"), value))
         .into();

@@ -35,6 +35,27 @@ impl Engine {
         self.status.degraded.is_quarantined
     }
 
+    /// Logs in the clients whose certificate names a user, but which have sent nothing yet, so that filters find them.
+    fn log_in_certified_clients(&self, clients: &mut impl Clients) {
+        let mut ids = Vec::new();
+        clients.for_each(&mut |view| {
+            let login = &view.session.login;
+            let is_certified =
+                login.user().is_none() && login.certified_user(&self.users).is_some();
+            if is_certified && self.knows_users() {
+                ids.push(view.id);
+            }
+        });
+        for id in ids {
+            if let Some(client) = clients.client(id) {
+                client
+                    .session
+                    .login
+                    .start(&self.users, self.leader_now_ms());
+            }
+        }
+    }
+
     /// Handles a scatter-gather request from core `origin_core`.
     pub(in crate::node) fn handle_core_request(
         &mut self,
@@ -43,6 +64,12 @@ impl Engine {
         request: CoreRequest,
         clients: &mut impl Clients,
     ) {
+        if matches!(
+            request,
+            CoreRequest::ListClients(_) | CoreRequest::KillClients(_)
+        ) {
+            self.log_in_certified_clients(clients);
+        }
         let response = match request {
             CoreRequest::Report => CoreResponse::Report(Box::new(self.build_report(clients))),
             CoreRequest::ReportWithoutCommandStats => {

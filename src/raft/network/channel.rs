@@ -6,93 +6,18 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
 
 use futures::lock::{Mutex, MutexGuard};
 use rustls::pki_types::ServerName;
-use rustls::server::WebPkiClientVerifier;
-use rustls::version::TLS13;
-use rustls::{
-    ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection, StreamOwned,
-};
+use rustls::{ClientConnection, Connection, ServerConnection, StreamOwned};
 
 use super::noise::{Cipher, NoiseStream};
-use crate::net::tls::{load_certificates, load_private_key, load_root_store};
+use crate::net::tls::PeerTlsConfig;
 use crate::rt::net::Stream;
 
 /// The number of bytes encrypted per send, which limits how long encryption delays the executor's other tasks.
 const ENCRYPT_CHUNK_BYTES: usize = 256 * 1024;
-
-/// The PEM files for mutual TLS between nodes. The listening node's certificate must be valid for the host name or IP
-/// address that peers connect to.
-#[derive(Clone)]
-pub struct PeerCertificates {
-    /// This node's certificate chain.
-    pub certificate: PathBuf,
-    pub key: PathBuf,
-    /// Needed if the key is encrypted.
-    pub key_password: Option<String>,
-    /// The CAs that are trusted to sign a peer's certificate.
-    pub ca_certificates: PathBuf,
-}
-
-impl PeerCertificates {
-    /// Validates the files by loading them, as a node does at startup.
-    ///
-    /// # Errors
-    /// The message names the invalid file, or the mismatch between files.
-    pub fn check(&self) -> Result<(), String> {
-        PeerTlsConfig::load(self).map(drop)
-    }
-}
-
-/// The client and server TLS configurations for peer connections.
-#[derive(Clone)]
-pub(super) struct PeerTlsConfig {
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
-}
-
-impl PeerTlsConfig {
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// The message names the invalid file, or the mismatch between files.
-    pub(super) fn load(files: &PeerCertificates) -> Result<PeerTlsConfig, String> {
-        let authorities = Arc::new(load_root_store(Some(&files.ca_certificates), None)?);
-        let chain = load_certificates(&files.certificate)?;
-        let key = load_private_key(&files.key, files.key_password.as_deref())?;
-
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let cert_error = |error: rustls::Error| path_error(&files.certificate, &error);
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
-        let verifier = verifier.build();
-        let verifier = verifier.map_err(|error| path_error(&files.ca_certificates, &error))?;
-        let listening = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(cert_error)?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(cert_error)?;
-        let connecting = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(cert_error)?
-            .with_root_certificates(authorities)
-            .with_client_auth_cert(chain, key)
-            .map_err(cert_error)?;
-        Ok(PeerTlsConfig {
-            client: Arc::new(connecting),
-            server: Arc::new(listening),
-        })
-    }
-}
-
-fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
-    format!("{}: {error}", path.display())
-}
 
 /// A peer connection's byte stream. Clones share the connection, so that one task can receive while another sends.
 #[derive(Clone)]
@@ -123,14 +48,14 @@ impl Channel {
     /// If `host` is not a valid TLS server name.
     pub(super) fn outbound(
         stream: Stream,
-        tls: Option<&PeerTlsConfig>,
+        tls: Option<PeerTlsConfig>,
         host: &str,
     ) -> io::Result<Channel> {
         let connection = match tls {
             None => None,
             Some(tls) => {
                 let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
-                let connection = ClientConnection::new(tls.client.clone(), name);
+                let connection = ClientConnection::new(tls.client, name);
                 Some(Connection::from(connection.map_err(io::Error::other)?))
             }
         };
@@ -141,11 +66,11 @@ impl Channel {
     ///
     /// # Errors
     /// Only if the local TLS configuration is unusable.
-    pub(super) fn inbound(stream: Stream, tls: Option<&PeerTlsConfig>) -> io::Result<Channel> {
+    pub(super) fn inbound(stream: Stream, tls: Option<PeerTlsConfig>) -> io::Result<Channel> {
         let connection = match tls {
             None => None,
             Some(tls) => {
-                let connection = ServerConnection::new(tls.server.clone());
+                let connection = ServerConnection::new(tls.server);
                 Some(Connection::from(connection.map_err(io::Error::other)?))
             }
         };

@@ -102,7 +102,7 @@ async fn authenticate(
     stream: &Stream,
 ) -> Option<(Hello, Channel, Reader)> {
     let counters = &shared.local.counters;
-    let channel = match Channel::inbound(stream.clone(), shared.local.tls.as_ref()) {
+    let channel = match Channel::inbound(stream.clone(), shared.local.tls.peers()) {
         Ok(channel) => channel,
         Err(error) => {
             reject_connection(shared, stream, &error.to_string());

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use futures::future::{Either, select};
 
 use super::CallError;
 use super::admission::{HandshakeLimiter, PeerAuth};
-use super::channel::{Channel, PeerTlsConfig};
+use super::channel::Channel;
 use super::connection::{Outbox, Reader};
 use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::connections::PeerConnection;
@@ -31,6 +32,7 @@ use crate::base::limits::{
     PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
 };
 use crate::base::metrics::Histogram;
+use crate::net::tls::Credentials;
 use crate::rt::CoreInstant;
 use crate::rt::net::{self, Stream};
 
@@ -40,7 +42,7 @@ pub(super) struct LocalNode {
     pub auth: PeerAuth,
     /// Limits the number of inbound handshakes in progress.
     pub handshake_limiter: Rc<HandshakeLimiter>,
-    pub tls: Option<PeerTlsConfig>,
+    pub tls: Arc<Credentials>,
     pub counters: Rc<Counters>,
     pub compatibility: Cell<Compatibility>,
     /// Heartbeat round-trip times by node id.
@@ -299,7 +301,7 @@ impl Link {
         let timeout = Duration::from_millis(PEER_TCP_TIMEOUT_MS);
         stream.set_timeout(timeout).map_err(HandshakeError::Io)?;
         let channel =
-            Channel::outbound(stream, self.local.tls.as_ref(), host).map_err(HandshakeError::Io)?;
+            Channel::outbound(stream, self.local.tls.peers(), host).map_err(HandshakeError::Io)?;
         let mut reader = Reader::new(channel.clone(), self.local.counters.clone());
         let hello = Hello {
             class: self.target.class,

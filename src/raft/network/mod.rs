@@ -66,7 +66,6 @@ use futures::future::LocalBoxFuture;
 
 pub use admission::PeerAuthSettings;
 pub use architecture::Architecture;
-pub use channel::PeerCertificates;
 pub use checkpoint_progress::CheckpointProgress;
 pub use connections::PeerConnection;
 pub use counters::TransportCounters;

@@ -77,7 +77,7 @@ pub(super) fn options(node_id: u64, secret: &[u8], scratch: &Path) -> TransportO
             allows_unauthenticated: false,
         },
         architecture: Architecture::local(),
-        certificates: None,
+        tls: Default::default(),
         shared_core_heartbeat_interval: None,
         scratch_dir: scratch.to_path_buf(),
     }

@@ -1,5 +1,6 @@
 //! TLS between nodes: which peers are accepted, and the errors for unusable certificate and key files.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,9 +11,34 @@ use super::link::{Link, LinkTarget};
 use super::repeater::HeartbeatConnection;
 use super::tests::{Node, options, stop, wait_until};
 use super::*;
+use crate::base::config::Config;
+use crate::net::tls::Credentials;
 use crate::raft::GroupOptions;
 use crate::raft::types::Vote;
 use crate::rt::net::run_test;
+
+#[derive(Clone)]
+struct PeerCertificates {
+    certificate: PathBuf,
+    key: PathBuf,
+    ca_certificates: PathBuf,
+}
+
+impl PeerCertificates {
+    fn load(&self) -> Result<Arc<Credentials>, String> {
+        let pairs = [
+            ("tls-cluster", "yes".into()),
+            ("tls-cert-file", self.certificate.display().to_string()),
+            ("tls-key-file", self.key.display().to_string()),
+            (
+                "tls-ca-cert-file",
+                self.ca_certificates.display().to_string(),
+            ),
+        ];
+        let pairs = pairs.map(|(name, value)| (name.to_string(), value));
+        Credentials::load(&Config::from_pairs(&pairs).unwrap())
+    }
+}
 
 /// A test CA that issues node certificates.
 struct TestCa {
@@ -41,7 +67,6 @@ impl TestCa {
         };
         PeerCertificates {
             certificate: write("certificate.pem", certificate.pem()),
-            key_password: None,
             key: write("key.pem", key.serialize_pem()),
             ca_certificates: write("authorities.pem", self.issuer.pem()),
         }
@@ -51,7 +76,7 @@ impl TestCa {
 async fn start_node(node_id: u64, certificates: Option<PeerCertificates>) -> Node {
     let folder = tempfile::tempdir().unwrap();
     let transport = Transport::listen(TransportOptions {
-        certificates,
+        tls: certificates.map_or_else(Arc::default, |files| files.load().unwrap()),
         ..options(node_id, b"s", folder.path())
     });
     Node::with_transport(
@@ -170,11 +195,7 @@ fn certificate_errors_name_the_file() {
             (missing, "/nowhere/ca.pem"),
             (empty, "key.pem"),
         ] {
-            let options = TransportOptions {
-                certificates: Some(files),
-                ..options(1, b"", authority.folder.path())
-            };
-            let error = Transport::listen(options).await.err().unwrap().to_string();
+            let error = files.load().err().unwrap();
             assert!(error.contains(part), "{error}");
         }
     });

@@ -10,6 +10,7 @@ use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ use crate::base::error::Fatal;
 use crate::base::limits::{PEER_EAGER_COMMIT_WINDOW_MS, PEER_TIMEOUT_CHECK_MS};
 use crate::base::metrics::Histogram;
 use crate::catalog::version;
+use crate::net::tls::Credentials;
 use crate::raft::Group;
 use crate::raft::applier::{Applier, VoteStore};
 use crate::raft::group::GroupOptions;
@@ -32,7 +34,6 @@ use crate::storage::log::Log;
 
 use super::admission::{HandshakeLimiter, PeerAuth, PeerAuthSettings, SECRET_HINT};
 use super::architecture::Architecture;
-use super::channel::{PeerCertificates, PeerTlsConfig};
 use super::checkpoint_receiver::CheckpointReceiver;
 use super::connection::Outbox;
 use super::connection_class::{ConnectionClass, RequestKind};
@@ -59,8 +60,8 @@ pub struct TransportOptions {
     /// The settings for authenticating peers, such as the cluster's secret.
     pub admission: PeerAuthSettings,
     pub architecture: Architecture,
-    /// Enables mutual TLS. The cluster's secret is still checked.
-    pub certificates: Option<PeerCertificates>,
+    /// Enables mutual TLS if it has a configuration for peers. The cluster's secret is still checked.
+    pub tls: Arc<Credentials>,
     /// The heartbeat interval, if Raft shares its CPU core with other work. A separate thread then sends the heartbeats
     /// while that core is busy. `None` if Raft has its own core.
     pub shared_core_heartbeat_interval: Option<Duration>,
@@ -135,21 +136,16 @@ impl Transport {
     /// Requests are rejected until [`serve`](Transport::serve) is called.
     ///
     /// # Errors
-    /// [`Fatal::Setup`] if the port cannot be bound or the certificates are unusable.
+    /// [`Fatal::Setup`] if the port cannot be bound.
     pub async fn listen(options: TransportOptions) -> Result<Transport, Fatal> {
-        let tls = options
-            .certificates
-            .as_ref()
-            .map(PeerTlsConfig::load)
-            .transpose();
-        let tls = tls.map_err(|error| Fatal::Setup(format!("TLS between nodes: {error}")))?;
+        let tls = options.tls;
         let (host, port) = (&options.bind_host, options.peer_port);
         let setup =
             |error| Fatal::Setup(format!("cannot listen for peers at {host}:{port}: {error}"));
         let found = net::resolve(host, port).await.map_err(setup)?;
         let no_address = || std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
         let address = found.first().ok_or_else(no_address).map_err(setup)?;
-        let auth = PeerAuth::new(options.admission, tls.is_some());
+        let auth = PeerAuth::new(options.admission, tls.peers().is_some());
         let (loopback, other): (IpAddr, IpAddr) = match address.ip() {
             IpAddr::V4(_) => (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::UNSPECIFIED.into()),
             IpAddr::V6(_) => (Ipv6Addr::LOCALHOST.into(), Ipv4Addr::UNSPECIFIED.into()),

@@ -78,7 +78,7 @@ impl Cluster {
             is_standalone: false,
             admission: PeerAuthSettings::default(),
             architecture: Architecture::local(),
-            certificates: None,
+            tls: Default::default(),
             shared_core_heartbeat_interval: None,
             scratch_dir: self.folder.path().join(id.to_string()),
         });

@@ -139,6 +139,11 @@ impl Clients for Frontends {
         self.connections.configure(config, names);
         if let Some(publisher) = &self.state_publisher {
             publisher.state.configure(config);
+            // `CONFIG SET` has reloaded them, but without the change that another core made at the same time.
+            let tls = &publisher.state.tls;
+            if names.iter().any(|name| name.is_tls()) && !tls.has_settings_of(config) {
+                tls.reload_or_log(Some(config));
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::base::config::Config;
 use crate::base::slot::SlotRange;
 use crate::base::sync::Mutex;
 use crate::data::acl::Users;
+use crate::net::tls::Credentials;
 use crate::node::{ClusterCounters, ClusterView, DigestView, Engine, Indexes};
 use crate::raft::Role;
 use crate::server::socket::SharedClients;
@@ -29,14 +30,16 @@ pub(crate) struct NodeState {
     pub backups: Arc<BackupScheduler>,
     /// Connection state shared by all cores.
     pub connections: SharedClients,
+    pub tls: Arc<Credentials>,
     users: Mutex<Arc<Users>>,
     /// Woken when the next view is published.
     watchers: Mutex<Vec<Waker>>,
 }
 
-impl Default for NodeState {
-    fn default() -> Self {
+impl NodeState {
+    pub fn new(tls: Arc<Credentials>) -> Self {
         NodeState {
+            tls,
             is_leader: AtomicBool::new(false),
             is_loading: AtomicBool::new(true),
             is_quarantined: AtomicBool::new(false),
@@ -68,9 +71,7 @@ impl Default for NodeState {
             watchers: Mutex::default(),
         }
     }
-}
 
-impl NodeState {
     /// Publishes the Raft core's state. If the node is serving clients (`is_serving`), also starts any backup that the
     /// backup scheduler has requested.
     pub fn publish(&self, engine: &Engine, is_serving: bool) {

@@ -1,7 +1,6 @@
 //! The thread that replicates from an external Redis server (the `REPLICAOF` *source*) while this node is the Raft
 //! leader; see [`crate::features::replicaof`].
 
-use std::path::Path;
 use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use crate::client::SourceLinkStatus;
 use crate::command::SOURCE_BATCH_ID;
 use crate::features::replicaof::{BatchResult, Cluster, run_replication};
 use crate::net::resp_client::Endpoint;
-use crate::net::tls::{self, ClientIdentity};
+use crate::net::tls::Settings;
 use crate::server::inprocess::{Call, CallOrigin, CallQueue, Reply, Request};
 
 /// State shared between the replication thread and the Raft core (the event-loop thread that runs Raft).
@@ -127,17 +126,7 @@ impl Cluster for ReplicaofThread {
             tls: None,
         };
         if config.source_encrypts() {
-            let settings = config.client_tls();
-            let non_empty =
-                |text| Some(Path::new(text)).filter(|path: &&Path| !path.as_os_str().is_empty());
-            let identity = non_empty(settings.certificate).zip(non_empty(settings.key));
-            let identity = identity.map(|(certificate, key)| ClientIdentity {
-                certificate,
-                key,
-                password: settings.key_password,
-            });
-            let (file, folder) = (non_empty(settings.ca_file), non_empty(settings.ca_dir));
-            endpoint.tls = Some(tls::client_config(file, folder, identity)?);
+            endpoint.tls = Some(Settings::from_config(&config).load_outgoing_config()?);
         }
         Ok(endpoint)
     }

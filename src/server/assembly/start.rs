@@ -80,7 +80,8 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
     command::skip_scripts_in_entry(config.skip_scripts_of_entry());
     let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let lifecycle = Arc::new(Lifecycle::default());
-    let node_state = Arc::new(NodeState::default());
+    let tls = listening.tls();
+    let node_state = Arc::new(NodeState::new(tls.clone()));
     let handoffs: Vec<HandoffQueue> = (0..layout.cores).map(|_| HandoffQueue::default()).collect();
     let make_frontends = {
         let (queues, lifecycle) = (queues.clone(), lifecycle.clone());
@@ -113,7 +114,7 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
         }
     };
     node_state.configure(&config);
-    let running = node::start(config, layout, cpus, make_frontends)?;
+    let running = node::start(config, layout, cpus, tls, make_frontends)?;
     for (core, doorbell) in running.doorbells().iter().enumerate() {
         queues[core].set_doorbell(doorbell.clone());
         handoffs[core].set_doorbell(doorbell.clone());

@@ -1,6 +1,7 @@
 //! Accepts connections, or rejects them with an error reply.
 
 use std::io;
+use std::mem;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
@@ -8,7 +9,7 @@ use crate::base::limits::{
     ACCEPTS_PER_ITERATION_MAX, DESCRIPTORS_FOR_HEALTH_PROBES, LINGERING_REJECTED_CONNECTIONS_MAX,
 };
 use crate::client::Client;
-use crate::command::session::{Link, Session};
+use crate::command::session::{Link, Login, Session};
 use crate::net::resp::Protocol;
 use crate::rt::socket::Socket;
 use crate::rt::{self, Ring};
@@ -146,7 +147,7 @@ impl Connections {
 
     /// Registers a new connection and returns its id, or `None` if it was closed at once.
     fn register(&mut self, ring: &Ring, handoff: Handoff, now_ms: u64) -> Option<u64> {
-        let (socket, session, path) = match handoff {
+        let (socket, mut session, path) = match handoff {
             Handoff::Plain(socket) => (socket, None, None),
             Handoff::Tls(socket, session) => (socket.into(), Some(session), None),
             Handoff::Unix(socket, path) => (socket, None, Some(path)),
@@ -195,7 +196,9 @@ impl Connections {
             (None, None) => String::new(),
         };
         let mut client = Client::default();
+        let user_names = session.as_mut().map(|tls| mem::take(&mut tls.user_names));
         client.session = Session {
+            login: Login::with_certificate(user_names.unwrap_or_default()),
             id: self.shared.next_client_id(),
             protocol: Protocol::Resp2,
             address: format_address(socket.peer_address()),

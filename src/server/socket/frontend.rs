@@ -10,14 +10,12 @@ use crate::client::{Client, ClientView, Clients, Flow, OutputState, WaitHandle};
 use crate::command::session::Role;
 use crate::data::acl::User;
 use crate::net::resp::Args;
-use crate::net::tls::Settings;
 use crate::node::{Engine, Frontend};
 use crate::rt::{Completion, Ring};
 
 use super::connection::Phase;
 use super::connections::{Connections, id_of, index_of};
 use super::limits::ConnectionLimits;
-use super::listener::ListenerKind;
 
 /// The periodic checks visit every connection once in this many timer ticks, that is, once per second.
 const TICKS_PER_SWEEP: usize = 10;
@@ -122,15 +120,8 @@ impl Clients for Connections {
         self.is_default_user_nopass = user.map(User::accepts_any_password);
     }
 
-    fn configure(&mut self, config: &Config, names: &[Name]) {
+    fn configure(&mut self, config: &Config, _: &[Name]) {
         self.limits = ConnectionLimits::from_config(config);
-        if names.iter().any(|name| name.is_client_tls()) {
-            let kinds = self.listeners.iter().map(|listener| &listener.kind);
-            let handshakes = kinds.filter_map(ListenerKind::handshakes).next();
-            if let Some(handshakes) = handshakes {
-                handshakes.reconfigure(Settings::from_config(config));
-            }
-        }
     }
 }
 

@@ -3,10 +3,12 @@
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 
+use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::{Fatal, os_error_hint};
-use crate::net::tls::{HandshakeThreadHandle, Settings};
+use crate::net::tls::{Credentials, HandshakeThreadHandle};
 use crate::rt::socket;
 
 use super::handoff::HandoffQueue;
@@ -16,6 +18,7 @@ use super::listener::Listener;
 pub struct Listening {
     addresses: Vec<SocketAddr>,
     tls_addresses: Vec<SocketAddr>,
+    tls: Arc<Credentials>,
     handshakes: Option<HandshakeThreadHandle>,
     /// The path of a Unix socket, and its permissions.
     unix_socket: Option<(String, Option<u32>)>,
@@ -34,11 +37,13 @@ impl Listening {
             0 => Ok(Vec::new()),
             port => resolve_bind(config.bind(), port, socket::check_port_free),
         };
+        let tls = Credentials::load(config).map_err(Fatal::Setup)?;
+        if let Some(warning) = tls.expiry_warning(clock::now_ms()) {
+            tracing::warn!("{warning}");
+        }
         let handshakes = match config.tls_port() {
             0 => None,
-            _ => Some(
-                HandshakeThreadHandle::new(Settings::from_config(config)).map_err(Fatal::Setup)?,
-            ),
+            _ => Some(HandshakeThreadHandle::new(tls.clone()).map_err(Fatal::Setup)?),
         };
         let unix_socket = config.unix_socket();
         let group = unix_socket.and(config.unix_socket_group()).map(|name| {
@@ -49,6 +54,7 @@ impl Listening {
             socket_gid: group.transpose()?,
             addresses: resolve(config.port())?,
             tls_addresses: resolve(config.tls_port())?,
+            tls,
             handshakes,
             unix_socket: unix_socket.map(|(path, permissions)| (path.to_string(), permissions)),
             backlog: config.tcp_backlog() as i32,
@@ -88,9 +94,9 @@ impl Listening {
         Ok(listeners)
     }
 
-    /// The handle of the TLS handshake thread, if `tls-port` is set.
-    pub fn handshakes(&self) -> Option<&HandshakeThreadHandle> {
-        self.handshakes.as_ref()
+    /// The TLS configurations of the whole node.
+    pub fn tls(&self) -> Arc<Credentials> {
+        self.tls.clone()
     }
 }
 

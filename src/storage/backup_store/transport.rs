@@ -44,7 +44,7 @@ pub struct Transport {
     tls: Arc<Mutex<Option<LoadedTlsConfig>>>,
 }
 
-/// With the reload count at which it was loaded.
+/// With the [`tls::reload_count`] at which it was loaded.
 type LoadedTlsConfig = (u64, Arc<ClientConfig>);
 
 impl fmt::Debug for Transport {
@@ -56,7 +56,7 @@ impl fmt::Debug for Transport {
 impl Transport {
     /// Loads the trusted CA certificates, at the first call and after a reload. Blocks.
     fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
-        let (mut cached, count) = (self.tls.lock(), 0);
+        let (mut cached, count) = (self.tls.lock(), tls::reload_count());
         if let Some((_, config)) = cached.as_ref().filter(|(loaded_at, _)| *loaded_at == count) {
             return Ok(config.clone());
         }

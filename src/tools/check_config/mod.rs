@@ -16,14 +16,15 @@ use std::path::Path;
 use clap::{Arg, ValueHint};
 use tracing_subscriber::filter::Targets;
 
+use crate::base::address::url_scheme;
+use crate::base::clock;
 use crate::base::config::{Config, LogBackend, Startup, redact};
 use crate::base::error::{Fatal, os_error_hint};
 use crate::catalog;
 use crate::command::{self, ConfiguredUsers};
 use crate::net::discovery;
-use crate::net::tls::Settings;
+use crate::net::tls::Credentials;
 use crate::node::{BootstrapMode, advertised_address, check_certificate_name};
-use crate::raft::PeerCertificates;
 use crate::rt::socket::unix_group_id;
 use crate::server::socket::resolve_bind;
 use crate::storage::backup_store::Location;
@@ -55,7 +56,7 @@ type Check = fn(&Config) -> Result<(), String>;
 /// The checks in start-up order, so that the first error is the one that a start would report.
 const CHECKS: [Check; 12] = [
     check_logging,
-    check_client_tls,
+    |config| Credentials::load(config).map(drop),
     check_client_ports,
     check_http,
     check_directory,
@@ -107,20 +108,17 @@ fn error_text(error: Fatal) -> String {
 fn startup_warnings(config: &Config) -> Vec<String> {
     let mut warnings = config.notices().to_vec();
     warnings.extend(check_certificate_name(config).err());
+    let tls = Credentials::load(config).unwrap_or_default();
+    warnings.extend(tls.expiry_warning(clock::now_ms()));
     if let Some(path) = config.pid_file()
         && let Err(error) = machine::can_write_file(path, Some(config.dir()))
     {
         warnings.push(format!("cannot write pidfile {}: {error}", path.display()));
     }
-    for (setting, job, destination) in
-        destinations(config).filter(|(.., path)| !path.starts_with("s3://"))
+    for (_, job, destination) in
+        destinations(config).filter(|(.., path)| url_scheme(path).is_none())
     {
         let location = redact(&destination);
-        if location.contains("://") {
-            warnings.push(format!(
-                "{setting} {location} is taken as a local directory: only s3:// is a URL"
-            ));
-        }
         if let Err(error) = machine::can_use_directory(Path::new(&destination)) {
             warnings.push(format!("{job} will fail: {location}: {error}"));
         }
@@ -154,13 +152,6 @@ fn check_logging(config: &Config) -> Result<(), String> {
         .map_err(|error| error_text(Fatal::io("opening the logfile", path, error)))
 }
 
-fn check_client_tls(config: &Config) -> Result<(), String> {
-    match config.tls_port() {
-        0 => Ok(()),
-        _ => Settings::from_config(config).load_server_config().map(drop),
-    }
-}
-
 fn check_client_ports(config: &Config) -> Result<(), String> {
     for port in [config.port(), config.tls_port()] {
         if port != 0 {
@@ -174,10 +165,6 @@ fn check_http(config: &Config) -> Result<(), String> {
     let port = config.http_port();
     if port == 0 {
         return Ok(());
-    }
-    if config.http_tls() {
-        let settings = Settings::from_config(config).without_client_certificates();
-        settings.load_server_config()?;
     }
     let mut listens = config.http_bind().is_empty();
     for host in config.http_bind() {
@@ -247,18 +234,6 @@ fn check_peer_listener(config: &Config) -> Result<(), String> {
     let certificates = config.cluster_certificates();
     let admits_remote_peers =
         certificates.is_some() || config.takes_any_node() || !config.cluster_secret().is_empty();
-    if let Some([certificate, key, ca_certificates]) = certificates {
-        let key_password = config.key_password().map(Into::into);
-        let files = PeerCertificates {
-            certificate,
-            key,
-            key_password,
-            ca_certificates,
-        };
-        files
-            .check()
-            .map_err(|error| format!("TLS between nodes: {error}"))?;
-    }
     let first = config.bind().first();
     let host = first.map_or("127.0.0.1", |host| host.trim_start_matches('-'));
     let listened = machine::resolve(host, port).and_then(|mut address| {

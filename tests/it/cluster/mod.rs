@@ -38,6 +38,7 @@ pub mod appends;
 mod architecture;
 mod blocking;
 mod busy;
+mod certificates;
 mod checkpoints;
 pub mod client;
 mod clients;

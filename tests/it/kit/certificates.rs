@@ -38,9 +38,12 @@ impl Certificates {
 
     /// Writes a new CA-signed certificate and its key to `{name}.pem` and `{name}.key`, replacing any existing files.
     pub fn issue(&self, name: &str) {
-        let key = rcgen::KeyPair::generate().expect("a key");
         let names = vec!["127.0.0.1".to_string(), "localhost".to_string()];
-        let params = rcgen::CertificateParams::new(names).expect("names");
+        self.issue_with(name, &rcgen::CertificateParams::new(names).expect("names"));
+    }
+
+    pub fn issue_with(&self, name: &str, params: &rcgen::CertificateParams) {
+        let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         fs::write(self.path(&format!("{name}.pem")), certificate.pem()).expect("a file");
         fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).expect("a file");
@@ -90,6 +93,10 @@ impl TlsConnection {
     /// If the connection is refused.
     pub fn connect(client: &Arc<ClientConfig>, port: u16) -> TlsConnection {
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("the server accepts");
+        TlsConnection::over(client, socket)
+    }
+
+    pub fn over(client: &Arc<ClientConfig>, socket: TcpStream) -> TlsConnection {
         socket
             .set_read_timeout(Some(TEST_TIMEOUT))
             .expect("a timeout");
@@ -97,6 +104,15 @@ impl TlsConnection {
         let name = ServerName::try_from("127.0.0.1").expect("a name");
         let connection = ClientConnection::new(client.clone(), name).expect("a connection");
         TlsConnection(BufReader::new(StreamOwned::new(connection, socket)))
+    }
+
+    /// Completes the handshake without sending a request.
+    pub fn handshake(&mut self) {
+        let stream = self.0.get_mut();
+        stream
+            .conn
+            .complete_io(&mut stream.sock)
+            .expect("a handshake");
     }
 
     /// Sends a request and reads the first line of its reply; `None` when the server ends the connection.

@@ -103,6 +103,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorate_tls_certificate_expiring{instance="a"}', values: 0 1 1}
+      - {series: 'quorate_tls_certificate_expiring{instance="ok"}', values: 1 1 0}
+    alert_rule_test:
+      - alertname: QuorateCertificateExpiring
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: A TLS certificate of a expires soon; quorate status names it}
+
+  - interval: 1m
+    input_series:
       - {series: 'quorate_disk_size_bytes{instance="a"}', values: 100x15}
       - {series: 'quorate_disk_available_bytes{instance="a"}', values: 10x15}
       - {series: 'quorate_disk_writable{instance="a"}', values: 0x15}

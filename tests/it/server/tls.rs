@@ -230,3 +230,71 @@ fn tls_works_without_a_plaintext_port() {
         );
     }
 }
+
+#[test]
+fn a_certificate_logs_its_client_in_as_the_user_that_it_names() {
+    let certificates = Certificates::new();
+    let mut params = rcgen::CertificateParams::default();
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "alice");
+    let uri = |text: &str| rcgen::SanType::URI(text.try_into().unwrap());
+    params.subject_alt_names = vec![uri("spiffe://a/unknown"), uri("spiffe://a/bob")];
+    certificates.issue_with("client", &params);
+    let (server, port) = start_tls_server(3, &certificates, &[]);
+    let mut admin = crate::kit::Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    for rules in [
+        "alice on >p +@all ~a*",
+        "spiffe://a/bob on +@all",
+        "default >p",
+    ] {
+        assert_eq!(admin.run(&format!("ACL SETUSER {rules}")), ok());
+    }
+    // The second connection of each resumes its session.
+    let client = certificates.client_config();
+    let whoami = || {
+        let mut connection = TlsConnection::connect(&client, port);
+        let first = connection.run("ACL WHOAMI").unwrap();
+        first
+            .starts_with('$')
+            .then(|| connection.read_line().unwrap())
+    };
+    for (field, user) in [
+        ("off", None),
+        ("uri", Some("spiffe://a/bob")),
+        ("CN", Some("alice")),
+    ] {
+        assert_eq!(
+            admin.run(&format!("CONFIG SET tls-auth-clients-user {field}")),
+            ok()
+        );
+        assert_eq!([whoami().as_deref(), whoami().as_deref()], [user; 2]);
+    }
+    let mut idle = TlsConnection::connect(&client, port);
+    idle.handshake();
+    eventually("the idle client is listed as its user", || {
+        admin
+            .run("CLIENT LIST")
+            .text()
+            .lines()
+            .any(|line| line.contains("user=alice") && line.contains("cmd=NULL"))
+    });
+    assert!(admin.run("CLIENT KILL USER alice").int() >= 1);
+    assert_eq!(idle.run("PING"), None);
+    // More than an unauthenticated client may send.
+    let (mut connection, value) = (TlsConnection::connect(&client, port), "v".repeat(100_000));
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100000\r\n{value}");
+    assert_eq!(connection.run(&set).as_deref(), Some("+OK"));
+    assert!(connection.run("GET b").unwrap().starts_with("-NOPERM"));
+    connection.run("RESET");
+    assert!(connection.run("GET a").unwrap().starts_with("-NOAUTH"));
+    assert_eq!(admin.run("ACL SETUSER alice off"), ok());
+    eventually("the disabled user to be refused", || whoami().is_none());
+    assert!(crate::kit::format_reply(&admin.run("ACL LOG 1")).contains("tls-cert"));
+    assert!(
+        admin
+            .run("INFO stats")
+            .text()
+            .contains("acl_access_denied_tls_cert:1")
+    );
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 
-use crate::net::tls::{self, ClientIdentity};
+use crate::net::tls::{self, IdentityFiles};
 
 const DEFAULT_PORT: u16 = 4222;
 
@@ -133,7 +133,7 @@ impl TlsOptions {
         let identity = self
             .certificate
             .as_deref()
-            .map(|certificate: &Path| ClientIdentity {
+            .map(|certificate: &Path| IdentityFiles {
                 certificate,
                 // One PEM file may hold both the certificate and the key.
                 key: self.key.as_deref().unwrap_or(certificate),
