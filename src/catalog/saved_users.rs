@@ -25,7 +25,7 @@ const FORMAT_VERSION: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedUsers {
     pub log_index: u64,
-    encoded_rows: Vec<u8>,
+    pub encoded_rows: Vec<u8>,
 }
 
 impl SavedUsers {

@@ -43,7 +43,9 @@ mod request;
 pub(crate) mod restore;
 mod script_watch;
 
-pub(crate) use cluster::membership::{BootstrapMode, advertised_address, check_certificate_name};
+pub(crate) use cluster::membership::{
+    BootstrapMode, advertised_address, check_certificate_name, check_listed_in_peers,
+};
 pub use cluster::view::{
     ClusterChange, ClusterCounters, ClusterView, DigestView, Indexes, MemberView,
 };

@@ -14,7 +14,8 @@ use crate::node::cluster::membership::{BootstrapMode, Cluster};
 use crate::node::cluster::rpc::ready_response as ready;
 use crate::node::groups::Groups;
 use crate::raft::PeerCall::{
-    CompareDigests, DiffKeys, FenceWrites, ForwardWrites, KeyDigests, KeyspaceDigests,
+    AdmitLearner, AdmitMember, ChangeMembership, CompareDigests, DiffKeys, FenceWrites,
+    ForwardWrites, KeyDigests, KeyspaceDigests,
 };
 use crate::raft::response::{error, unsupported};
 use crate::raft::{PeerCall, PeerHandler};
@@ -74,12 +75,11 @@ impl PeerDispatcher {
             PeerCall::CallOutcome => ready(rpc.handle_outcome_query(&request[1..])),
 
             PeerCall::Hello => ready(cluster.handle_hello()),
-            PeerCall::AdmitMember | PeerCall::AdmitLearner => {
-                Box::pin(cluster.clone().handle_admit(request))
-            }
-            PeerCall::ChangeMembership => {
-                Box::pin(cluster.clone().handle_change_membership(body()))
-            }
+            AdmitMember | AdmitLearner => Box::pin(cluster.clone().handle_admit(request)),
+            ChangeMembership => Box::pin(cluster.clone().handle_change_membership(body())),
+            PeerCall::KeepRole => Box::pin(cluster.clone().handle_keep_role()),
+            PeerCall::InitialSettings => Box::pin(cluster.clone().handle_initial_settings(body())),
+            PeerCall::ClusterUsers => ready(cluster.handle_users_query(&request[1..])),
             PeerCall::LogEnd => ready(cluster.handle_log_end(&request)),
             PeerCall::ReachableMembers => ready(rpc.handle_reachability_query()),
             PeerCall::AccessReport => ready(rpc.handle_access_report(body())),

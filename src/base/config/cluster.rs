@@ -213,7 +213,7 @@ impl Config {
         if self.joins_as_learner() && self.join().is_empty() {
             return Err("join-as learner requires join".into());
         }
-        if self.is_witness() && (groups > 1 || self.joins_as_learner()) {
+        if self.is_witness() && (groups > 1 && self.join().is_empty() || self.joins_as_learner()) {
             return Err("a witness cannot be combined with groups or join-as learner: add it to its group with join".into());
         }
         // A node with `join` needs no `expect`, so it can share a configuration file with the bootstrap nodes.
@@ -233,16 +233,11 @@ impl Config {
         let peers = self.cluster_peers();
         let expected = self.expected_peers();
         let (heartbeat, election) = (self.cluster_heartbeat(), self.cluster_election());
-        if !peers.is_empty() && !self.join().is_empty() {
-            return Err(
-                "cluster-peers bootstraps a cluster and join joins an existing one: set only one of them".into(),
-            );
-        }
         let discovers = !self.discover().is_empty();
-        if discovers && (!peers.is_empty() || !self.join().is_empty()) {
-            return Err("discover cannot be combined with cluster-peers or join".into());
+        if discovers && !peers.is_empty() {
+            return Err("discover cannot be combined with cluster-peers".into());
         }
-        if discovers && expected == 0 {
+        if discovers && expected == 0 && self.join().is_empty() {
             return Err(
                 "discover requires expect: the number of nodes that bootstrap the cluster".into(),
             );
@@ -408,10 +403,6 @@ mod tests {
             (
                 "--announce-address a:1 b:1",
                 "command line: 'announce-address a:1 b:1': only one address is allowed",
-            ),
-            (
-                "--cluster-peers a:1 --join b:1",
-                "cluster-peers bootstraps a cluster and join joins an existing one: set only one of them",
             ),
             ("--expect 3", "expect requires cluster-peers or discover"),
             (

@@ -342,7 +342,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::ClusterPeers, "cluster-peers", "\"\"", Addresses(MEMBERS_MAX), Startup, "Nodes that bootstrap a cluster, including this one; also host:port@peerport."),
     directive(Name::Expect, "expect", "0", int(0, MEMBERS_MAX as i64), Startup, "Number of initial voters at bootstrap; 0: all of cluster-peers."),
     directive(Name::Groups, "groups", "1", int(1, MEMBERS_MAX as i64), Startup, "Number of Raft groups that the initial voters are divided into at bootstrap."),
-    directive(Name::Join, "join", "\"\"", Addresses(MEMBERS_MAX), Startup, "Members of an existing cluster to join; ignored once this node is a member."),
+    directive(Name::Join, "join", "\"\"", Addresses(MEMBERS_MAX), Startup, "Members of a cluster to join instead of a bootstrap; ignored once this node is a member."),
     directive(Name::JoinAs, "join-as", "voter", Word(&["voter", "learner"]), Startup, "Whether a joining node is promoted to voter, or stays a learner, as for RAFT SPLIT."),
     directive(Name::Discover, "discover", "\"\"", List, Startup, "Peer discovery for bootstrap: dns:, kubernetes:, nats://, tls://, exec:."),
     directive(Name::ClusterSecret, "cluster-secret", "\"\"", Text, Runtime, "Shared secret that authenticates peers and encrypts their traffic."),

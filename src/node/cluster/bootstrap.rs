@@ -220,7 +220,7 @@ impl Cluster {
         response.put_slice(&encode_join_request(
             &self.local,
             self.is_new,
-            self.join_options,
+            self.join_options.get(),
         ));
         response.freeze()
     }
@@ -282,18 +282,23 @@ impl Cluster {
                     tracing::warn!("{error}");
                 }
             }
-            // Persist the intent to join first, so that this node can no longer promise itself to a candidate.
-            BootstrapAction::Join(_)
-                if promised == 0
-                    && !self
-                        .bootstrap_promise
-                        .compare_and_set(0, JOINING_SENTINEL, confirmations)
-                        .await => {}
             BootstrapAction::Join(members) => {
-                let addresses = members
+                let peers = peers
                     .iter()
-                    .filter_map(|peer| peer.node.address.parse().ok());
-                return self.request_join(&addresses.collect::<Vec<_>>()).await;
+                    .map(|peer| (peer.node.clone(), members.contains(peer)));
+                let Some(members) = self.members_to_join(&Vec::from_iter(peers), expected).await
+                else {
+                    return false;
+                };
+                // Persist the intent to join first, so that this node can no longer promise itself to a candidate.
+                let promise = &self.bootstrap_promise;
+                if promised != 0
+                    || promise
+                        .compare_and_set(0, JOINING_SENTINEL, confirmations)
+                        .await
+                {
+                    return self.request_join(&members).await;
+                }
             }
         }
         false

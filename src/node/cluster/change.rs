@@ -1,10 +1,15 @@
 //! Executes membership changes, leadership transfers and Raft group splits. Runs on the leader, on the core that runs
 //! Raft.
 
+use bytes::Bytes;
+
 use crate::base::address::NodeAddress;
 use crate::base::error::Unavailable;
 use crate::net::resp::Error;
-use crate::raft::{Group, Member, MemberState, MembershipChangeError, epoch_of, group_of};
+use crate::raft::response::{parse_error, unsupported};
+use crate::raft::{
+    Group, Member, MemberState, MembershipChangeError, PeerCall, epoch_of, group_of,
+};
 
 use super::membership::{Cluster, ClusterChangeFailure};
 use super::probe::hello;
@@ -27,7 +32,7 @@ pub async fn execute_change(
     };
     let result = match &change {
         ClusterChange::AddPeer { address, learner } => {
-            let member = identify_new_member(cluster, address).await;
+            let member = prepare_new_member(cluster, address, *learner).await;
             add_member(
                 group,
                 member.map_err(ClusterChangeFailure::Refused)?,
@@ -91,6 +96,28 @@ fn ensure_not_moving_to_new_group(cluster: &Cluster, id: u64) -> Result<(), Erro
         "ERR node {id} is leaving for group {}, and is removed once that has started: bring it back{advice}",
         to.group
     )))
+}
+
+/// Identifies the node at `address`. One that is to stay a learner is told so first, because a node that waits to join
+/// asks for a vote as soon as it knows a leader.
+async fn prepare_new_member(
+    cluster: &Cluster,
+    address: &NodeAddress,
+    is_learner: bool,
+) -> Result<Member, Error> {
+    let failed = |reason: String| Error::new(format!("ERR {reason}"));
+    let member = identify_new_member(cluster, address).await?;
+    if is_learner {
+        let request = Bytes::from_static(&[PeerCall::KeepRole as u8]);
+        let response = cluster.rpc.transport.call(address, request).await;
+        let response =
+            response.map_err(|error| failed(format!("no node is reachable at {error}")))?;
+        if let Some(reason) = parse_error(&response).filter(|_| response != unsupported()) {
+            return Err(failed(format!("{address}: {reason}")));
+        }
+    }
+    cluster.standalone.set(None).await.map_err(failed)?;
+    Ok(member)
 }
 
 /// Identifies the node at `address`. Rejects a node of another cluster. A node that was removed from this cluster may

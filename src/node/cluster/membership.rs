@@ -14,6 +14,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -22,6 +23,7 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::error::{Fatal, Unavailable};
+use crate::catalog::Catalog;
 use crate::net::discovery::PeerDiscovery;
 use crate::net::resp::Error;
 use crate::net::tls::{is_certificate_valid_for, load_certificates};
@@ -36,16 +38,21 @@ use super::bootstrap::BootstrapPromise;
 use super::bootstrap_guard::BootstrapGuard;
 use super::cluster_id::{self, ClusterId};
 use super::group_map::GroupMap;
+use super::initial_settings::InitialSettings;
 use super::membership_rpc::{HelloResponse, encode_join_request};
 use super::referral::Referrals;
 use super::rpc::Rpc;
+use super::standalone::StandaloneState;
 use super::{membership_rpc, moved_members, removal, rpc, withheld_vote};
 
 /// Key of the node's id in the meta store.
 pub const NODE_ID_KEY: &str = "node-id";
 
-/// Key in the meta store: one byte, 1 while this node's first join is unfinished.
+/// Key in the meta store: one byte, 1 while this node's first join is unfinished, or [`ROLE_ASSIGNED`].
 const JOINING_KEY: &str = "joining";
+
+/// An operator has added this node as a learner, even if no entry has arrived yet.
+const ROLE_ASSIGNED: u8 = 2;
 
 /// Key in the meta store: one byte, 1 if this node is a witness.
 const WITNESS_KEY: &str = "witness";
@@ -95,12 +102,13 @@ pub enum BootstrapMode {
 impl BootstrapMode {
     pub fn from_config(config: &Config) -> BootstrapMode {
         let (peers, join) = (config.cluster_peers(), config.join());
-        if !config.discover().is_empty() {
+        // `join` wins, so that a new node can use the configuration file of the first ones.
+        if !join.is_empty() {
+            BootstrapMode::Join(join)
+        } else if !config.discover().is_empty() {
             BootstrapMode::Discovery(config.expected_peers())
         } else if !peers.is_empty() {
             BootstrapMode::StaticPeers(peers, config.expected_peers())
-        } else if !join.is_empty() {
-            BootstrapMode::Join(join)
         } else {
             BootstrapMode::Standalone
         }
@@ -204,31 +212,38 @@ pub fn was_witness(meta: &MetaStore) -> bool {
 
 /// Returns the `announce-address` setting, or else the listening address. Returns `None` if there is no peer port, in
 /// which case the node stays standalone.
-///
-/// # Errors
-/// If `cluster-peers` is set and does not list this node.
-pub fn advertised_address(config: &Config) -> Result<Option<NodeAddress>, Fatal> {
-    let Some(peer_port) = config.peer_port() else {
-        return Ok(None);
-    };
-    let address = config.announce_address().unwrap_or_else(|| NodeAddress {
+pub fn advertised_address(config: &Config) -> Option<NodeAddress> {
+    let peer_port = config.peer_port()?;
+    Some(config.announce_address().unwrap_or_else(|| NodeAddress {
         host: reachable_host(config),
         port: config.client_port(),
         peer_port,
-    });
-    let peers = config.cluster_peers();
-    if !peers.is_empty() && !peers.contains(&address) {
-        return Err(Fatal::Setup(format!(
-            "this node's address {address} is not in cluster-peers: add it, or set announce-address"
-        )));
+    }))
+}
+
+/// For a new node. A member that has joined later need not be listed.
+///
+/// # Errors
+/// If the node is to bootstrap with `cluster-peers`, and that does not list it.
+pub fn check_listed_in_peers(config: &Config) -> Result<(), Fatal> {
+    match (
+        BootstrapMode::from_config(config),
+        advertised_address(config),
+    ) {
+        (BootstrapMode::StaticPeers(peers, _), Some(address)) if !peers.contains(&address) => {
+            Err(Fatal::Setup(format!(
+                "this node's address {address} is not in cluster-peers: add it, or set announce-address. To add the \
+                 node to a running cluster, use --join"
+            )))
+        }
+        _ => Ok(()),
     }
-    Ok(Some(address))
 }
 
 /// # Errors
 /// With `tls-cluster`, peers would reject this node's certificate for its name.
 pub fn check_certificate_name(config: &Config) -> Result<(), String> {
-    let (Some([certificate, ..]), Ok(Some(NodeAddress { host, .. }))) =
+    let (Some([certificate, ..]), Some(NodeAddress { host, .. })) =
         (config.cluster_certificates(), advertised_address(config))
     else {
         return Ok(());
@@ -277,7 +292,11 @@ pub struct Cluster {
     pub last_join_error: RefCell<Option<String>>,
     /// The reason that each peer last gave for refusing to admit this node. Only a new one is logged.
     pub join_refusals: RefCell<BTreeMap<NodeAddress, String>>,
-    pub join_options: JoinOptions,
+    pub join_options: Cell<JoinOptions>,
+    pub standalone: StandaloneState,
+    pub initial_settings: Rc<InitialSettings>,
+    /// This node's catalog, once its users are as current as before the node started.
+    pub catalog: RefCell<Option<Arc<Catalog>>>,
     pub group_map: Rc<RefCell<GroupMap>>,
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
     /// Until this monotonic time, some peer is assumed to withhold its vote after a crash (see `withheld_vote`).
@@ -307,7 +326,10 @@ pub struct JoinOptions {
 
 impl JoinOptions {
     pub fn new(config: &Config, meta: &MetaStore, is_new: bool) -> JoinOptions {
-        let is_joining = is_new || is_join_unfinished(meta);
+        let is_assigned = meta
+            .get(JOINING_KEY)
+            .is_some_and(|byte| byte == [ROLE_ASSIGNED]);
+        let is_joining = is_new && !is_assigned || is_join_unfinished(meta);
         JoinOptions {
             keeps_role: !is_joining
                 || BootstrapMode::from_config(config) == BootstrapMode::Standalone,
@@ -376,7 +398,7 @@ impl Cluster {
     async fn ensure_membership(self: Rc<Self>, mode: BootstrapMode) {
         let mut attempts = 0;
         if matches!(mode, BootstrapMode::Join(_))
-            && self.is_sole_member()
+            && self.rpc.group.is_sole_member()
             && self.rpc.group.id() == 0
         {
             tracing::warn!(
@@ -385,7 +407,7 @@ impl Cluster {
                 self.address
             );
         }
-        self.persist_joining_flag(!self.join_options.keeps_role)
+        self.persist_joining_flag(!self.join_options.get().keeps_role)
             .await;
         self.retry_until_joined(&mode, &mut attempts).await;
         if self.rpc.group.state().role != Role::Down {
@@ -404,6 +426,18 @@ impl Cluster {
         }
     }
 
+    /// Handles [`PeerCall::KeepRole`].
+    pub async fn handle_keep_role(self: Rc<Self>) -> Bytes {
+        self.join_options.update(|options| JoinOptions {
+            keeps_role: true,
+            ..options
+        });
+        match self.meta.put(JOINING_KEY, vec![ROLE_ASSIGNED]).await {
+            Ok(()) => rpc::ok(),
+            Err(error) => rpc::error(&format!("cannot persist the join state: {error}")),
+        }
+    }
+
     async fn retry_until_joined(&self, mode: &BootstrapMode, attempts: &mut u32) {
         let recorded_address = self.rpc.group.address_of(self.local.id);
         let has_moved = recorded_address.is_some_and(|recorded| recorded != self.address);
@@ -412,8 +446,8 @@ impl Cluster {
         let may_be_truncated = || {
             let group = &self.rpc.group;
             let is_running = group.state().role != Role::Down;
-            let is_committed = group.is_committed_member(!self.join_options.is_learner);
-            is_running && (has_moved || !self.join_options.keeps_role && !is_committed)
+            let is_committed = group.is_committed_member(!self.join_options.get().is_learner);
+            is_running && (has_moved || !self.join_options.get().keeps_role && !is_committed)
         };
         while !self.has_joined() || may_be_truncated() {
             let is_admitted = match mode {
@@ -442,16 +476,13 @@ impl Cluster {
         }
     }
 
-    fn is_sole_member(&self) -> bool {
-        matches!(&self.rpc.group.state().members[..], [only] if only.member.id == self.local.id)
-    }
-
     /// Whether this node is a member with its current address, and a voter if it should be one.
     fn has_joined(&self) -> bool {
         let state = self.rpc.group.state();
         let is_local_member = |member_state: &MemberState| {
             let is_voter = member_state.is_voter || member_state.destination_group.is_some();
-            let needs_no_vote = self.join_options.is_learner || self.join_options.keeps_role;
+            let needs_no_vote =
+                self.join_options.get().is_learner || self.join_options.get().keeps_role;
             member_state.member == self.local && (is_voter || needs_no_vote)
         };
         state.role == Role::Down || state.members.iter().any(is_local_member)
@@ -484,6 +515,13 @@ impl Cluster {
                 }
                 return false;
             }
+            let peers = responses
+                .iter()
+                .map(|(peer, hello)| (hello.to_member(peer), hello.is_member));
+            return match self.members_to_join(&Vec::from_iter(peers), expected).await {
+                Some(members) => self.request_join(&members).await,
+                None => false,
+            };
         }
         self.request_join(peers).await
     }
@@ -491,6 +529,10 @@ impl Cluster {
     /// Bootstraps a cluster of `voters`, unless another cluster has added this node in the meantime.
     pub(super) async fn bootstrap(&self, voters: &[Member]) -> Result<(), Fatal> {
         if !self.bootstrap_guard.may_bootstrap().await {
+            return Ok(());
+        }
+        if let Err(reason) = self.share_initial_settings(voters).await {
+            self.last_join_error.replace(Some(reason));
             return Ok(());
         }
         let generated = self.cluster_id.prepare().await?;
@@ -515,20 +557,21 @@ impl Cluster {
         // The entry that added this node may have been lost in the crash that interrupted its join. A node without
         // applied state counts as new: the leader overwrites any conflicting entries in its log.
         let is_empty = self.rpc.group.state().applied_index.is_none();
-        let is_new = self.is_new || (is_empty && !self.join_options.keeps_role);
+        let is_new = self.is_new || (is_empty && !self.join_options.get().keeps_role);
         let options = JoinOptions {
-            is_retry: !self.join_options.keeps_role && !self.rpc.group.is_committed_member(false),
-            ..self.join_options
+            is_retry: !self.join_options.get().keeps_role
+                && !self.rpc.group.is_committed_member(false),
+            ..self.join_options.get()
         };
         let request = encode_join_request(&self.local, is_new, options);
         if self.rpc.group.is_leader() {
             let response = self
-                .admit(self.local.clone(), false, self.join_options)
+                .admit(self.local.clone(), false, self.join_options.get())
                 .await;
             return rpc::parse_ok(&response).is_some();
         }
         // A sole member, such as a restored one, is about to elect itself.
-        if self.is_sole_member() {
+        if self.rpc.group.is_sole_member() {
             return false;
         }
         let leader = self.rpc.group.leader();
@@ -678,6 +721,12 @@ impl Cluster {
         let stays_learner =
             options.is_learner || (is_bootstrapping || options.keeps_role) && known.is_some();
         let is_promoted = !stays_learner || replaces_voter;
+        if known.is_none() {
+            self.standalone
+                .set(None)
+                .await
+                .map_err(MembershipChangeError::Invalid)?;
+        }
         match (known, predecessor) {
             (None, None) => group.add_learner(node.clone()).await?,
             (None, Some(predecessor)) => {

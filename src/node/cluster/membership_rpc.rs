@@ -12,6 +12,7 @@
 //!   (16). Success means that the node is a member.
 //! - `AdmitLearner` (17) is like `AdmitMember`, for a node that stays a learner. It has its own code rather than a
 //!   flag, because a leader that runs an older version would ignore an unknown flag and promote the node.
+//! - `KeepRole` (19) has no payload. Success means that the node has persisted it.
 //! - `ChangeMembership` (5) carries the arguments of a `RAFT` command as text.
 //! - `BootstrapPromise` (42) asks for a node's vote on which node bootstraps the cluster. See `bootstrap`.
 //! - `LogEnd` (9) asks where a node's log ends. The request has one boolean: whether the caller withholds its vote

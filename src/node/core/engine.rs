@@ -28,6 +28,7 @@ use crate::features::eventual::{EventualRunner, EventualState};
 use crate::net::resp::Error;
 use crate::net::tls::Credentials;
 use crate::node::cluster::view::ClusterView;
+use crate::node::cluster::witness_users::{self, SharedClusterUsers};
 use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::order::submission::Submission;
@@ -62,6 +63,10 @@ pub struct Engine {
     /// Whether `users` is current enough to authenticate clients.
     pub(in crate::node) are_users_known: bool,
     pub(in crate::node) user_source: UserSource,
+    /// Used only on a witness.
+    pub(in crate::node) cluster_users: SharedClusterUsers,
+    /// The copy against which the subscribers were last checked.
+    pub(in crate::node) checked_cluster_users: Option<Arc<Users>>,
     pub(in crate::node) tls: Arc<Credentials>,
     /// Unix time at the start of the iteration.
     pub(in crate::node) now_ms: u64,
@@ -241,13 +246,17 @@ impl Engine {
             raft.sequencer.set_memory_usage(memory.clone());
             if let Some(cluster) = &raft.cluster {
                 cluster.rpc.scripts.replace(shared.scripts.clone());
+                if config.is_witness() {
+                    let copy = shared.cluster_users.clone();
+                    crate::rt::spawn(witness_users::follow(std::rc::Rc::downgrade(cluster), copy));
+                }
             }
             if let Some(groups) = &raft.groups {
                 groups.attach_usage(shared.usage.clone());
                 groups.attach_event_filter(shared.event_filter.clone());
             }
         }
-        let tls = shared.tls.clone();
+        let (tls, cluster_users) = (shared.tls.clone(), shared.cluster_users.clone());
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let sentinel_clients =
             SentinelClients::new(shared.has_sentinel_clients.clone(), raft.as_ref());
@@ -291,6 +300,8 @@ impl Engine {
             users: Arc::default(),
             are_users_known: false,
             user_source,
+            cluster_users,
+            checked_cluster_users: None,
             tls,
         }
     }
@@ -422,6 +433,17 @@ impl Engine {
             .as_ref()
             .and_then(Shard::fatal_error)
             .or_else(groups)
+            .or_else(|| {
+                Some(
+                    self.raft
+                        .as_ref()?
+                        .cluster
+                        .as_ref()?
+                        .standalone
+                        .refusal
+                        .get()?,
+                )
+            })
     }
 
     /// Returns the runner for commands on eventually consistent databases, whose writes bypass the Raft log.

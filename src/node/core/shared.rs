@@ -8,6 +8,7 @@ use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
 use crate::net::tls::Credentials;
+use crate::node::cluster::witness_users::SharedClusterUsers;
 use crate::node::groups::events::SharedEventFilter;
 use crate::node::groups::usage::PartitioningStats;
 use crate::node::order::memory_usage::MemoryUsage;
@@ -31,6 +32,7 @@ pub struct SharedState {
     /// The file in which the node saves its ACL users; `None` on a simulated disk.
     pub user_file: Option<Arc<UserFile>>,
     pub tls: Arc<Credentials>,
+    pub cluster_users: SharedClusterUsers,
     pub memory: MemoryUsage,
     /// Statistics for partitioning: shard sizes, and commands that splitting the Raft group would affect.
     pub usage: PartitioningStats,
@@ -57,6 +59,7 @@ impl SharedState {
             change_feed: None,
             user_file: None,
             tls: Arc::default(),
+            cluster_users: Arc::default(),
             next_command_log_ids: Arc::default(),
             next_acl_log_id: Arc::default(),
             scripts: ScriptWatch::default(),

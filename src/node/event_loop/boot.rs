@@ -91,6 +91,8 @@ where
     let directory = config.dir().to_path_buf();
     log::directory::create(&directory)?;
     let lock = DirectoryLock::acquire(&directory)?;
+    #[cfg(not(feature = "sim"))]
+    crate::node::raft_core::discard_if_never_written(&config)?;
     catalog::directory::check_or_init(&directory)?;
     let setup = |error: std::io::Error| {
         Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error)))

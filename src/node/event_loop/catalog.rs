@@ -132,6 +132,11 @@ impl Engine {
         if !is_steady || !Arc::ptr_eq(users(&self.catalog), &self.users) {
             self.update_users(clients);
         }
+        if self.admission.is_witness() {
+            for id in self.subscribers_refused_by_cluster(clients) {
+                self.disconnect(id, clients);
+            }
+        }
         if !self.deferred.clients_with_changed_user.is_empty() {
             self.recheck_blocked_clients(clients);
         }

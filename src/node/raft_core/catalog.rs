@@ -1,7 +1,7 @@
 //! The changes that a node proposes on its own initiative to the *catalog*: the replicated state other than keys, such
 //! as settings, users and the cluster version.
 //!
-//! The leader initializes the catalog with the cluster-wide settings and users from its configuration. While the
+//! The leader initializes the catalog with the cluster-wide settings and users of the bootstrap's nodes. While the
 //! cluster version is lower than the leader supports, the leader polls the members for their supported versions, and
 //! raises the cluster version once all support a newer one. After initialization, a standalone node applies its
 //! configuration at each start, as Redis does; a cluster member only warns about differences.
@@ -20,9 +20,12 @@ use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, CatalogChange, directory, version, version_of_setting};
 use crate::command::ConfiguredUsers;
+use crate::node::cluster::initial_settings::InitialSettings;
+use crate::node::cluster::membership::BootstrapMode;
 use crate::node::order::forward::CallPipelining;
 use crate::node::raft_status::{Proposer, RaftRole};
 use crate::rt;
+use crate::storage::log::meta::MetaStore;
 
 use super::RaftCore;
 
@@ -35,6 +38,9 @@ pub struct CatalogProposer {
     users: RefCell<Option<ConfiguredUsers>>,
     /// With `reset-default-user`: the configured users, kept until the default user's permissions are restored.
     pending_default_user_reset: RefCell<Option<ConfiguredUsers>>,
+    pub initial_settings: Rc<InitialSettings>,
+    /// The log says why the catalog is not initialized yet.
+    has_logged_waiting: Cell<bool>,
     /// The number of Raft groups that a new cluster starts with.
     initial_groups: u16,
     /// The cluster version, as far as this core knows.
@@ -53,10 +59,24 @@ pub struct CatalogProposer {
 
 impl CatalogProposer {
     /// # Errors
-    /// If the configured users are invalid.
-    pub fn new(config: &Config) -> Result<CatalogProposer, Fatal> {
+    /// If the configured users are invalid, or a new standalone node could not apply a setting.
+    pub fn new(config: &Config, meta: &MetaStore, is_new: bool) -> Result<CatalogProposer, Fatal> {
         let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
+        let initial_settings = Rc::new(InitialSettings::new(config, &users));
+        let (required, setting) = initial_settings.required_version();
+        // Any other new node may be about to join a running cluster.
+        let starts_alone =
+            is_new && BootstrapMode::from_config(config) == BootstrapMode::Standalone;
+        if !starts_alone {
+            initial_settings.load_adopted(meta);
+        } else if required > config.cluster_version_max() {
+            return Err(Fatal::Setup(format!(
+                "{setting} needs cluster version {required}: raise cluster-version-max"
+            )));
+        }
         Ok(CatalogProposer {
+            initial_settings,
+            has_logged_waiting: Cell::new(false),
             directory: config.dir().to_path_buf(),
             settings: RefCell::new(config.lines_for_all().to_vec()),
             pending_default_user_reset: RefCell::new(
@@ -134,37 +154,42 @@ impl CatalogProposer {
         is_standalone: bool,
         supported: Option<u16>,
     ) -> Option<CatalogChange> {
-        let initializes = !catalog.is_initialized();
-        let (mut settings, users) = match initializes || is_standalone && !catalog.is_partitioned()
-        {
+        let version = supported.filter(|supported| *supported > catalog.version());
+        if !catalog.is_initialized() {
+            return self.initial_change(version.unwrap_or(catalog.version()));
+        }
+        let (mut settings, users) = match is_standalone && !catalog.is_partitioned() {
             true => (
                 self.differing_settings(catalog),
                 self.change_for_configured_users(catalog),
             ),
             false => (Vec::new(), None),
         };
-        let version = supported.filter(|supported| *supported > catalog.version());
         settings
             .retain(|(name, _)| version_of_setting(name) <= version.unwrap_or(catalog.version()));
-        let mut change = CatalogChange {
-            only_if_uninitialized: initializes,
-            ..CatalogChange::from_settings(&settings)
-        };
+        let mut change = CatalogChange::from_settings(&settings);
         change
             .rows
             .extend(users.into_iter().flat_map(|users| users.rows));
-        if initializes && self.initial_groups > 1 && !is_standalone {
-            // A cluster can start with several Raft groups only at cluster version 2 or later.
-            version.filter(|version| *version >= version::SECOND)?;
-            change
-                .rows
-                .extend(CatalogChange::plan_groups(self.initial_groups).rows);
-        }
         match version {
             Some(version) => Some(change.with_version(version)),
-            None if initializes => Some(change.with_version(catalog.version())),
             None => (!change.rows.is_empty()).then_some(change),
         }
+    }
+
+    /// The change that initializes the catalog at `version`; `None` if a setting needs a newer one.
+    fn initial_change(&self, version: u16) -> Option<CatalogChange> {
+        let (required, setting) = self.initial_settings.required_version();
+        if required <= version {
+            return Some(self.initial_settings.change().with_version(version));
+        }
+        if !self.has_logged_waiting.replace(true) {
+            tracing::warn!(
+                "{setting} needs cluster version {required}, so the cluster starts once every member answers and \
+                 supports that"
+            );
+        }
+        None
     }
 
     /// Discards the configured settings and users, and warns about those that differ from the catalog.

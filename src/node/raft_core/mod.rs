@@ -18,6 +18,8 @@ mod apply_tests;
 mod backlog;
 mod catalog;
 mod degraded;
+#[cfg(not(feature = "sim"))]
+mod discard;
 mod disk_space;
 mod growth;
 mod install;
@@ -41,6 +43,8 @@ mod timed_log;
 mod view;
 
 pub use catalog::catalog_of_witness;
+#[cfg(not(feature = "sim"))]
+pub use discard::discard_if_never_written;
 #[cfg(feature = "sim")]
 pub use recover::recover_with_storage;
 #[cfg(not(feature = "sim"))]

@@ -22,6 +22,7 @@ use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::{Fatal, WITHHELD_VOTE_MESSAGE};
 use crate::base::slot_set::SlotSet;
 use crate::catalog;
+use crate::catalog::standalone::Standalone;
 use crate::net::tls::Credentials;
 use crate::node::cluster::membership::{self, generate_id};
 use crate::node::cluster::probe::{self, LogEnd};
@@ -80,7 +81,7 @@ pub fn recover(config: &Config, recovery: &RecoveryOptions) -> Result<String, Fa
 }
 
 /// Runs `work` on this thread, with a runtime as a core has it.
-fn run_offline<T>(
+pub(super) fn run_offline<T>(
     config: &Config,
     work: impl Future<Output = Result<T, Fatal>>,
 ) -> Result<T, Fatal> {
@@ -130,6 +131,7 @@ pub fn start_cluster_from_checkpoint(config: &Config, index: u64, epoch: u32) ->
                 .force_new_cluster(&*log, &MetaVoteStore(meta.clone()), &member, plan)
                 .await?;
             membership::reset_identity(&meta, member.id, None).await?;
+            Standalone::Written.write(directory)?;
             log.close().await
         };
         write
@@ -187,13 +189,11 @@ pub async fn recover_with_storage(
     let (Some(end), false) = (survivor.last_position, survivor.voters().is_empty()) else {
         return Err(no_data_error(config));
     };
-    let address = membership::advertised_address(config)?;
+    let address = membership::advertised_address(config);
     let address = address.ok_or_else(|| Fatal::Setup("no peer port: add --port".into()))?;
     let local = Member {
-        id: membership::load_node_id(&meta).await?,
-        address: address.to_string(),
-        zone: config.zone(),
         is_witness: false,
+        ..membership::local_member(&meta, config, Some(&address)).await?
     };
     let mut group =
         GroupRecovery::load(&meta, &survivor, recovery, version).map_err(Fatal::Setup)?;
@@ -243,6 +243,9 @@ pub async fn recover_with_storage(
         let differs_from_log = recovery.salvage.is_some() || has_stored_mark(&meta);
         if let (true, Some(checkpoint)) = (differs_from_log, &newest) {
             log.purge(checkpoint.position).await?;
+        }
+        if Standalone::read(config.dir()).is_some() && recovery.as_group.is_some() {
+            Standalone::remove(config.dir())?;
         }
         fence::clear(&meta).await?;
         membership::reset_identity(&meta, member.id, group.cluster_id()).await

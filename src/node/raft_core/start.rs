@@ -18,6 +18,7 @@ use crate::base::config::{Config, LogBackend};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::limits::WITNESS_SEGMENT_BYTES;
+use crate::catalog::standalone::Standalone;
 use crate::catalog::version;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
@@ -35,6 +36,7 @@ use crate::node::cluster::info_requests::InfoRequests;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
 use crate::node::cluster::referral::Referrals;
 use crate::node::cluster::rpc::Rpc;
+use crate::node::cluster::standalone::StandaloneState;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::fence;
 use crate::node::health::SurveyCollector;
@@ -95,12 +97,15 @@ fn check_log_and_checkpoint_contiguous(
     Err(Fatal::Corrupt { what })
 }
 
-/// Opens the log and checks it against the checkpoint. Also returns whether acknowledged entries may be lost.
-pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, bool), Fatal> {
-    let backend = match config.log_backend() {
+pub(super) fn log_backend(config: &Config) -> log::Backend {
+    match config.log_backend() {
         LogBackend::Segment => log::Backend::Segment,
         LogBackend::Fjall => log::Backend::Fjall,
-    };
+    }
+}
+
+/// Opens the log and checks it against the checkpoint. Also returns whether acknowledged entries may be lost.
+pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, bool), Fatal> {
     let segment_bytes = match config.is_witness() {
         true => config.log_segment_bytes().min(WITNESS_SEGMENT_BYTES),
         false => config.log_segment_bytes(),
@@ -124,7 +129,7 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     };
     let directory = config.dir().join("log");
     let log_is_new = !directory.exists();
-    let (log, recovery) = log::open(&directory, backend, log_options, &mut progress)?;
+    let (log, recovery) = log::open(&directory, log_backend(config), log_options, &mut progress)?;
     let newest = store.newest();
     let checkpoint_index = newest.as_ref().map_or(0, |meta| meta.origin.index);
     // Only a machine crash can lose the tail of a log.
@@ -175,8 +180,6 @@ pub async fn start_raft(
     tls: Arc<Credentials>,
     parker: Parker,
 ) -> Result<RaftCore, Fatal> {
-    // Report a bad address before opening any files.
-    membership::advertised_address(config)?;
     let (log, may_have_lost_entries) = open_log(config, &store)?;
     let meta = Rc::new(MetaStore::open(&config.dir().join("meta"))?);
     let storage = PersistentState {
@@ -198,7 +201,12 @@ impl PersistentState {
         let (log, store) = (&*self.log, &self.store);
         check_meta_complete(&self.meta, log, store, config.dir())?;
         fence::ensure_not_fenced(&self.meta)?;
-        Ok(log.last().is_none() && log.last_purged().is_none() && store.newest().is_none())
+        let is_new =
+            log.last().is_none() && log.last_purged().is_none() && store.newest().is_none();
+        if is_new || Standalone::read(config.dir()).is_some() {
+            membership::check_listed_in_peers(config)?;
+        }
+        Ok(is_new)
     }
 }
 
@@ -211,19 +219,17 @@ pub async fn start_raft_with_storage(
     parker: Parker,
 ) -> Result<RaftCore, Fatal> {
     let is_new = storage.check_startable(config)?;
-    let (log, meta, store) = (storage.log, storage.meta, storage.store);
-    let catalog_proposer = CatalogProposer::new(config)?;
-    let address = membership::advertised_address(config)?;
+    let catalog_proposer = CatalogProposer::new(config, &storage.meta, is_new)?;
+    let address = membership::advertised_address(config);
     let mode = BootstrapMode::from_config(config);
-    membership::check_witness_flag(&meta, config, is_new.then_some(&mode)).await?;
-    let withholds_vote =
-        record_log_loss(config, &meta, &*log, storage.may_have_lost_entries).await?;
+    membership::check_witness_flag(&storage.meta, config, is_new.then_some(&mode)).await?;
+    let withholds_vote = record_log_loss(config, &storage).await?;
+    let (log, meta, store) = (storage.log, storage.meta, storage.store);
     let local = membership::local_member(&meta, config, address.as_ref()).await?;
     let sequencer = Rc::new(Sequencer::new(local.id, parker.clone()));
     let timers = Rc::new(StageTimers::default());
     let log = with_timers(log, timers.clone());
-    let shards = layout.shards;
-    let (seed, order) = (KEY_HASH_SEED, sequencer.clone());
+    let (shards, seed, order) = (layout.shards, KEY_HASH_SEED, sequencer.clone());
     let machine = StateMachine::new(order, store, shards, seed, timers.clone());
     let state_machine = Rc::new(machine.with_log(&log, local.is_witness));
     state_machine.load_group_map(&meta);
@@ -234,22 +240,24 @@ pub async fn start_raft_with_storage(
     let group = Group::start(options, log.clone(), votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
     let acks: Rc<_> = AckWaiters::new(group.clone(), log.clone(), transport.clone()).into();
-    let discovery = start_discovery(config, &address)?;
-    let bootstrap_promise = BootstrapPromise::load(meta.clone())?;
     let quarantine = Quarantine::load(meta.clone());
     let digests = Rc::new(DigestChecker::new(shards, quarantine.stored_mark()));
-    let dispatcher = transport.zip(address).map(|(transport, address)| {
-        let rpc = new_rpc(&sequencer, &group, transport, &address, &digests, &acks);
-        let cluster = Rc::new(Cluster {
-            rpc,
+    let standalone = StandaloneState::load(config, &group, is_new)?;
+    let mut dispatcher = None;
+    if let Some((transport, address)) = transport.zip(address) {
+        let cluster = Cluster {
+            rpc: new_rpc(&sequencer, &group, transport, &address, &digests, &acks),
             local,
-            address,
             is_new,
-            join_options: JoinOptions::new(config, &meta, is_new),
-            meta,
+            join_options: JoinOptions::new(config, &meta, is_new).into(),
+            standalone,
+            initial_settings: catalog_proposer.initial_settings.clone(),
+            catalog: RefCell::default(),
             cluster_id: cluster_id.clone(),
-            discovery,
-            bootstrap_promise,
+            discovery: start_discovery(config, &address)?,
+            bootstrap_promise: BootstrapPromise::load(meta.clone())?,
+            address,
+            meta,
             last_join_error: RefCell::default(),
             join_refusals: RefCell::default(),
             group_map: state_machine.group_map.clone(),
@@ -259,12 +267,12 @@ pub async fn start_raft_with_storage(
             bootstrap_guard: BootstrapGuard::default(),
             referrals: Referrals::default(),
             is_removed: Cell::new(false),
-        });
-        PeerDispatcher::start(cluster, mode, withholds_vote)
-    });
+        };
+        dispatcher = Some(start_cluster(cluster.into(), mode, withholds_vote, &*log).await?);
+    }
     let cluster = dispatcher.as_deref().map(PeerDispatcher::cluster);
     let raft = RaftCore {
-        health: NodeHealth::start(cluster.as_ref().filter(|_| !is_sole_member(&group))),
+        health: NodeHealth::start(cluster.as_ref().filter(|_| !group.is_sole_member())),
         sequencer,
         is_replay_done: watch_log_replay(&group, &parker),
         group,
@@ -295,16 +303,33 @@ pub async fn start_raft_with_storage(
     raft.finish_startup(config)
 }
 
+/// Starts to answer peers, and to bootstrap or join. Stops Raft if this node must not serve beside its peers.
+async fn start_cluster(
+    cluster: Rc<Cluster>,
+    mode: BootstrapMode,
+    withholds_vote: bool,
+    log: &dyn Log,
+) -> Result<Rc<PeerDispatcher>, Fatal> {
+    let start = async {
+        cluster.check_named_peers(&mode, false).await?;
+        let dispatcher = PeerDispatcher::start(cluster.clone(), mode.clone(), withholds_vote);
+        cluster.check_named_peers(&mode, true).await?;
+        Ok(dispatcher)
+    };
+    let started = start.await;
+    match started {
+        Ok(_) => cluster.watch_named_peers(mode),
+        Err(_) => stop_raft(&cluster.rpc.group, log, Some(&cluster)).await?,
+    }
+    started.map_err(Fatal::Setup)
+}
+
 /// Records in the meta store that a crash may have lost log entries, then clears the log's own marker of that loss.
 /// Returns whether this node must refuse to vote because of it.
-async fn record_log_loss(
-    config: &Config,
-    meta: &MetaStore,
-    log: &dyn Log,
-    may_have_lost: bool,
-) -> Result<bool, Fatal> {
+async fn record_log_loss(config: &Config, storage: &PersistentState) -> Result<bool, Fatal> {
+    let (meta, may_have_lost) = (&storage.meta, storage.may_have_lost_entries);
     let withholds_vote = withheld_vote::decide_at_startup(meta, may_have_lost, config).await?;
-    clear_loss_marker(log)?;
+    clear_loss_marker(&*storage.log)?;
     Ok(withholds_vote)
 }
 
@@ -374,11 +399,8 @@ fn new_rpc(
 }
 
 /// Starts peer discovery, if `discover` is set.
-fn start_discovery(
-    config: &Config,
-    local: &Option<NodeAddress>,
-) -> Result<Option<PeerDiscovery>, Fatal> {
-    let local = local.as_ref().filter(|_| !config.discover().is_empty());
+fn start_discovery(config: &Config, local: &NodeAddress) -> Result<Option<PeerDiscovery>, Fatal> {
+    let local = Some(local).filter(|_| !config.discover().is_empty());
     let discovery = local.map(|local| PeerDiscovery::start(config.discover(), local));
     discovery.transpose().map_err(Fatal::Setup)
 }
@@ -427,7 +449,7 @@ pub(super) async fn listen(
         membership::advertised_address(config),
     ) {
         (Err(warning), _) => tracing::warn!("{warning}"),
-        (Ok(()), Ok(Some(address))) if tls.peers().is_some() => tls.require_host(address.host),
+        (Ok(()), Some(address)) if tls.peers().is_some() => tls.require_host(address.host),
         _ => {}
     }
     let bind = config.bind();
@@ -467,17 +489,11 @@ pub fn peer_auth_settings(config: &Config) -> PeerAuthSettings {
     }
 }
 
-/// Whether this node is the only member of its group.
-fn is_sole_member(group: &Group) -> bool {
-    let state = group.state();
-    matches!(&state.members[..], [only] if only.member.id == state.node_id)
-}
-
 /// Returns a flag that is set once the node may serve clients. A standalone node must first apply its whole log. A
 /// cluster member may serve at once, because its linearizable reads wait until the log is applied up to a read index.
 fn watch_log_replay(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
     let recovered = Rc::new(Cell::new(false));
-    if !is_sole_member(group) {
+    if !group.is_sole_member() {
         recovered.set(true);
         return recovered;
     }

@@ -33,6 +33,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 
 use super::dispatch::runs_on_eventually_consistent_db;
+use super::witness::{CLUSTER_USERS_UNKNOWN, WitnessAccess};
 
 /// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
@@ -119,6 +120,15 @@ impl Engine {
             if !is_operator_command(spec) {
                 return Err(self.refuse(client, self.loading_error(NO_DATA_YET)));
             }
+        }
+        match self.witness_access(client, spec, args) {
+            WitnessAccess::Granted => {}
+            WitnessAccess::Unknown if self.is_within_startup_timeout() => {
+                client.is_postponed = true;
+                return Err(Flow::Retry);
+            }
+            WitnessAccess::Unknown => return Err(self.refuse(client, CLUSTER_USERS_UNKNOWN)),
+            WitnessAccess::Denied(error) => return Err(self.refuse(client, error)),
         }
         if let Some(error) = self.argument_limit_error(spec, args) {
             return Err(self.refuse(client, error));

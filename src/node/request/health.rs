@@ -13,11 +13,15 @@ use crate::node::raft_core::RaftCore;
 use crate::rt;
 
 impl Engine {
-    /// Called about ten times a second.
+    /// Also shows the catalog to the handlers of other peer calls. Called about ten times a second.
     pub(in crate::node) fn answer_info_requests(&self, clients: &impl Clients) {
         if let Some(raft) = &self.raft
             && let Some(cluster) = &raft.cluster
         {
+            let is_current = self.are_users_known && self.user_source.uses_catalog();
+            cluster
+                .catalog
+                .replace(is_current.then(|| self.catalog.clone()));
             cluster
                 .rpc
                 .info_requests

@@ -40,4 +40,5 @@ mod session;
 mod statistics;
 mod transaction;
 mod waiting;
+mod witness;
 mod write;

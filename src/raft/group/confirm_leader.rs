@@ -80,7 +80,7 @@ impl VoterClient {
     }
 
     /// Whether `id` confirms within `timeout` that it follows the leader of `vote`.
-    async fn confirm(&self, id: u64, vote: Vote, timeout: Duration) -> bool {
+    pub(super) async fn confirm(&self, id: u64, vote: Vote, timeout: Duration) -> bool {
         let Some((peers, voter)) = self.transport_to(id) else {
             return false;
         };

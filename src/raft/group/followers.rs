@@ -1,8 +1,11 @@
 //! The leader's view of its followers' replication progress, and functions that wait for followers to catch up.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures::future::{pending, select};
+use futures::stream::{FuturesUnordered, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
@@ -10,6 +13,8 @@ use super::Group;
 use super::membership::MembershipChangeError;
 use crate::base::error::Unavailable;
 use crate::base::limits::PROMOTION_LAG_ENTRIES_MAX;
+use crate::raft::peers::SendWatermark;
+use crate::raft::runtime::Glommio;
 use crate::raft::types::{LogId, TypeConfig};
 
 impl Group {
@@ -54,31 +59,50 @@ impl Group {
         Err(MembershipChangeError::Timeout(reason))
     }
 
-    /// Rejects a voter set without a reachable quorum, which would stall the group. Waits up to one lease period, so
-    /// that a new leader has time to get responses from its followers.
+    /// Rejects a voter set without a reachable quorum, which would stall the group. Only responses to requests sent from
+    /// now on count, since a voter may just have died. Waits up to one lease period for them.
     pub(super) async fn require_reachable_quorum(
         &self,
         voters: BTreeSet<u64>,
     ) -> Result<(), MembershipChangeError> {
-        let lease = self.lease();
-        let mut reached = 0;
-        let quorum = |current: &RaftMetrics<TypeConfig>| {
-            reached = voters
-                .iter()
-                .filter(|id| is_reachable(current, **id, lease))
-                .count();
-            (reached > voters.len() / 2).then_some(())
-        };
-        match self
-            .wait_for_metrics(Instant::now() + lease, quorum)
-            .await?
-        {
-            Some(()) => Ok(()),
-            None => Err(MembershipChangeError::Timeout(format!(
-                "only {reached} of the resulting {} voters are reachable",
-                voters.len()
-            ))),
+        let (mark, deadline) = (
+            self.vote_state.acks.send_watermark(),
+            Instant::now() + self.lease(),
+        );
+        let responses = voters.iter().map(|id| self.wait_for_response(*id, mark));
+        let (mut responses, mut reached) = (FuturesUnordered::from_iter(responses), 0);
+        while reached <= voters.len() / 2 {
+            if Glommio::with_deadline(deadline, responses.next())
+                .await
+                .is_err()
+            {
+                return Err(MembershipChangeError::Timeout(format!(
+                    "only {reached} of the resulting {} voters are reachable",
+                    voters.len()
+                )));
+            }
+            reached += 1;
         }
+        Ok(())
+    }
+
+    /// Resolves once node `id` has confirmed this leader, or has accepted an append that was sent after `mark`. On a
+    /// link slower than the heartbeat interval only the former happens, and on an early release only the latter.
+    async fn wait_for_response(&self, id: u64, mark: SendWatermark) {
+        let acks = &self.vote_state.acks;
+        let mut events = acks.subscribe();
+        let accepted = pin!(async {
+            while id != *self.raft.node_id() && !acks.has_acked_after(id, mark) {
+                events.next().await;
+            }
+        });
+        let confirmed = pin!(async {
+            match self.voter_client.saved_vote() {
+                Some(vote) if self.voter_client.confirm(id, vote, self.lease()).await => {}
+                _ => pending().await,
+            }
+        });
+        select(accepted, confirmed).await;
     }
 }
 

@@ -83,6 +83,12 @@ pub struct GroupState {
 }
 
 impl Group {
+    /// Whether this node is the only member of its group.
+    pub fn is_sole_member(&self) -> bool {
+        let state = self.state();
+        matches!(&state.members[..], [only] if only.member.id == state.node_id)
+    }
+
     /// The log index of the current membership. It changes whenever the membership does.
     pub fn membership_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();

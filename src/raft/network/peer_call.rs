@@ -79,6 +79,16 @@ peer_calls! {
     LogEnd = 9,
     /// Asks the leader to add the caller as a learner.
     AdmitLearner = 17,
+    /// Tells a node that an operator adds it as a learner, so that it does not ask for a vote.
+    KeepRole = 19,
+
+    // node/cluster/initial_settings.rs
+    /// Exchanges the cluster-wide settings of the nodes of a bootstrap.
+    InitialSettings = 43,
+
+    // node/cluster/witness_users.rs
+    /// Asks for the cluster's users.
+    ClusterUsers = 44,
 
     // node/cluster/presence.rs
     /// Asks the leader which members it can reach.
@@ -192,6 +202,7 @@ mod tests {
             (16, PeerCall::IsBusyWithScript),
             (17, PeerCall::AdmitLearner),
             (18, PeerCall::CheckpointTurn),
+            (19, PeerCall::KeepRole),
             (23, PeerCall::IsMember),
             (24, PeerCall::RunOnLeader),
             (25, PeerCall::FenceWrites),
@@ -203,6 +214,8 @@ mod tests {
             (31, PeerCall::KeyDigests),
             (32, PeerCall::DiffKeys),
             (42, PeerCall::BootstrapPromise),
+            (43, PeerCall::InitialSettings),
+            (44, PeerCall::ClusterUsers),
             (60, PeerCall::HandoffOffer),
             (61, PeerCall::SentinelReferral),
             (62, PeerCall::NodeInfo),

@@ -21,10 +21,13 @@ use crate::base::clock;
 use crate::base::config::{Config, LogBackend, Startup, redact};
 use crate::base::error::{Fatal, os_error_hint};
 use crate::catalog;
+use crate::catalog::standalone::Standalone;
 use crate::command::{self, ConfiguredUsers};
 use crate::net::discovery;
 use crate::net::tls::Credentials;
-use crate::node::{BootstrapMode, advertised_address, check_certificate_name};
+use crate::node::{
+    BootstrapMode, advertised_address, check_certificate_name, check_listed_in_peers,
+};
 use crate::rt::socket::unix_group_id;
 use crate::server::socket::resolve_bind;
 use crate::storage::backup_store::Location;
@@ -61,7 +64,7 @@ const CHECKS: [Check; 12] = [
     check_http,
     check_directory,
     check_unix_socket,
-    |config| advertised_address(config).map(drop).map_err(error_text),
+    check_new_node_is_listed,
     |config| ConfiguredUsers::read(config).map(drop),
     check_witness_has_cluster_to_join,
     check_peer_listener,
@@ -216,6 +219,14 @@ fn check_unix_socket(config: &Config) -> Result<(), String> {
         .map_err(|error| format!("cannot listen on unixsocket {path}: {error}"))
 }
 
+fn check_new_node_is_listed(config: &Config) -> Result<(), String> {
+    let directory = config.dir();
+    match directory.join("log").exists() && Standalone::read(directory).is_none() {
+        true => Ok(()),
+        false => check_listed_in_peers(config).map_err(error_text),
+    }
+}
+
 fn check_witness_has_cluster_to_join(config: &Config) -> Result<(), String> {
     let is_new = !config.dir().join("log").exists();
     match config.is_witness()
@@ -248,8 +259,7 @@ fn check_peer_listener(config: &Config) -> Result<(), String> {
 }
 
 fn check_discovery(config: &Config) -> Result<(), String> {
-    // An earlier check reports an invalid address.
-    let Ok(Some(address)) = advertised_address(config) else {
+    let Some(address) = advertised_address(config) else {
         return Ok(());
     };
     discovery::build_sources(config.discover(), &address).map(drop)

@@ -250,6 +250,8 @@ fn a_restored_cluster_stays_apart_from_the_original_and_its_archive() {
     );
     let [old, new] = [0, 1].map(|node| cluster.address(node));
     cluster.start(1, &["--join", &old]);
+    cluster.expect_failure(1, "belongs to another cluster");
+    cluster.start(1, &[]);
     await_reply(&cluster, 1, "SET cluster new GET", "old");
     for (node, other) in [(0, &new), (1, &old)] {
         let reply = cluster.connect(node).run(&format!("RAFT ADDPEER {other}"));

@@ -52,6 +52,7 @@ mod encryption;
 pub mod failover;
 mod faults;
 mod flood;
+mod forming;
 mod guarantees;
 mod handoff;
 pub mod heartbeats;

@@ -199,10 +199,10 @@ fn script_limit_settings_require_cluster_version_2() {
     let old = Some(("QUORATE_SPEAKS", "1"));
     let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
-    let args = ["--cluster-peers", &peers, "--script-max-work", "5000000"];
+    let args = ["--cluster-peers", &peers];
     cluster.start_with_env_var(0, &args, None);
     cluster.start_with_env_var(1, &args, None);
-    cluster.start_with_env_var(2, &args[..2], old);
+    cluster.start_with_env_var(2, &args, old);
     cluster.await_writable_voters(3);
     let mut client = cluster.connect(0);
     let refused = client.run("CONFIG SET script-max-memory 100mb");

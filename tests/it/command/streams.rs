@@ -116,11 +116,7 @@ fn stream_metadata_changes_abort_a_watch() {
 #[test]
 fn cluster_version_1_rejects_idempotent_producers_and_xnack() {
     let mut cluster = Cluster::on_loopback(1, &[]);
-    cluster.start_with_env_var(
-        0,
-        &["--stream-idmp-maxsize", "7"],
-        Some(("QUORATE_SPEAKS", "1")),
-    );
+    cluster.start_with_env_var(0, &[], Some(("QUORATE_SPEAKS", "1")));
     let mut client = cluster.poll_until_some("the node to serve commands", |cluster| {
         let is_ready = matches!(cluster.try_run(0, "DBSIZE"), Some(Value::Int(_)));
         is_ready.then(|| cluster.connect(0))

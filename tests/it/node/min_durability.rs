@@ -173,9 +173,9 @@ fn min_durability_survives_a_restart() {
 fn min_durability_needs_cluster_version_3() {
     let mut cluster = Cluster::on_loopback(2, &[]);
     let peers = cluster.peers(2);
-    let args = ["--cluster-peers", &peers, "--min-durability", "all"];
+    let args = ["--cluster-peers", &peers];
     cluster.start(0, &args);
-    cluster.start_with_env_var(1, &args[..2], Some(("QUORATE_SPEAKS", "2")));
+    cluster.start_with_env_var(1, &args, Some(("QUORATE_SPEAKS", "2")));
     cluster.await_writable_voters(2);
     let mut connection = cluster.connect(0);
     let refused = format!("{:?}", connection.run("CONFIG SET min-durability all"));
