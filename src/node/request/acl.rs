@@ -21,6 +21,7 @@ use crate::node::core::outbox::AclDenial;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 
 use super::admit::acl_log_context;
+use super::audit::log_change;
 use super::handlers::SessionHandlers;
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -217,6 +218,7 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
             .iter()
             .map(|rule| hash_password_rule(rule).into_owned()),
     );
+    log_change(client, request);
     change_users(engine, client, request.id, SET_USER_ID, &arguments)
 }
 
@@ -230,6 +232,7 @@ fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
         let text = "ERR The 'default' user cannot be removed";
         return reply_now(client, Err(Error::from_static(text)));
     }
+    log_change(client, request);
     change_users(engine, client, request.id, DELETE_USERS_ID, &names)
 }
 
@@ -263,6 +266,7 @@ fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         .iter()
         .flat_map(|user| [user.name().to_vec(), user.rules()]);
     let arguments: Vec<Vec<u8>> = arguments.collect();
+    log_change(client, request);
     change_users(engine, client, request.id, REPLACE_USERS_ID, &arguments)
 }
 

@@ -15,6 +15,7 @@ use crate::node::raft_core::SaveKind;
 use crate::rt;
 use crate::shard::Caller;
 
+use super::audit::log_change;
 use super::debug::debug;
 use super::handlers::SessionHandlers;
 use super::{acl, save, waiting};
@@ -184,6 +185,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
             ))),
         );
     }
+    log_change(client, request);
     // Each core applies the change to its own copy of the configuration, so concurrent changes of different settings
     // do not overwrite each other.
     let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();

@@ -1,6 +1,7 @@
 //! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the core that runs Raft or the core that owns a shard.
 
 use crate::base::error::Unavailable;
+use crate::base::escape;
 use crate::base::limits::{DIFF_KEYS_DEFAULT, DIFF_KEYS_MAX};
 use crate::base::slot::{Placement, SLOTS, shard_of, slot_of};
 use crate::catalog::version;
@@ -16,6 +17,7 @@ use crate::node::raft_core::{RaftCore, SaveKind};
 use crate::psync::CheckpointProvider;
 use crate::rt;
 
+use super::audit::log_change;
 use super::handlers::SessionHandlers;
 
 const NO_PEER_PORT: Error = Error::from_static("ERR this node has no peer port: set peer-port");
@@ -69,6 +71,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("raft|digest", cluster_view_handler!(RaftDigest)),
     ("raft|diff", diff),
     ("raft|clearalarm", |engine, client, request| {
+        log_change(client, request);
         engine.query_raft_core(
             client,
             request.id,
@@ -198,12 +201,15 @@ fn change_cluster(engine: &mut Engine, client: &mut Client, request: Request<'_>
     let words = request.args.iter_from(first).map(String::from_utf8_lossy);
     let words = words.fold(kind.to_string(), |words, word| words + " " + &word);
     match words.parse::<ClusterChange>() {
-        Ok(change) => engine.query_raft_core(
-            client,
-            request.id,
-            CoreRequest::ChangeCluster(change),
-            Continuation::Done,
-        ),
+        Ok(change) => {
+            log_change(client, request);
+            engine.query_raft_core(
+                client,
+                request.id,
+                CoreRequest::ChangeCluster(change),
+                Continuation::Done,
+            )
+        }
         Err(reason) => engine.refuse(client, Error::new(format!("ERR {reason}"))),
     }
 }
@@ -219,6 +225,13 @@ pub(super) fn spawn_cluster_change(
             Some(cluster) => cluster.request_membership_change(&change).await,
             None => Err(NO_PEER_PORT),
         };
+        if let Err(error) = &result {
+            tracing::info!(
+                "RAFT {} has failed: {}",
+                escape::line(&change),
+                escape::line(&error.0)
+            );
+        }
         respond(CoreResponse::from_result(result));
     });
 }
@@ -226,7 +239,11 @@ pub(super) fn spawn_cluster_change(
 /// `RAFT MOVE|RETIRE|SLOTSIZES ..`
 fn move_slots(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let words = Vec::from_iter(request.args.iter_from(1).map(String::from_utf8_lossy));
-    match MoveCommand::parse(&words.join(" ")) {
+    let command = MoveCommand::parse(&words.join(" "));
+    if command.as_ref().is_ok_and(MoveCommand::is_change) {
+        log_change(client, request);
+    }
+    match command {
         Ok(command) => engine.query_raft_core(
             client,
             request.id,

@@ -14,6 +14,7 @@
 mod acl;
 mod admin;
 mod admit;
+mod audit;
 mod blocking;
 mod client;
 mod cluster;

@@ -34,6 +34,7 @@
 //!
 //! Not covered here: power loss (see `failure::crash` and the simulation), and clusters that span machines.
 
+mod access;
 pub mod appends;
 mod architecture;
 mod blocking;

@@ -29,6 +29,10 @@ pub enum MoveCommand {
 }
 
 impl MoveCommand {
+    pub fn is_change(&self) -> bool {
+        !matches!(self, MoveCommand::Status(_) | MoveCommand::SlotSizes)
+    }
+
     /// Parses the arguments of `RAFT`.
     ///
     /// # Errors

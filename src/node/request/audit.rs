@@ -1,0 +1,44 @@
+//! Logs who asks for a change of users, settings or members. The line is written by the node that the client is
+//! connected to, once the request has passed that node's checks.
+
+use std::fmt::Write;
+
+use crate::base::escape;
+use crate::client::{Client, Request};
+use crate::command::redact_rule;
+use crate::command::secret::redacted_arg;
+
+/// What a line shows of a command.
+const ARGUMENTS_MAX: usize = 64;
+const ARGUMENT_CHARS_MAX: usize = 256;
+
+pub(super) fn log_change(client: &Client, request: Request<'_>) {
+    let (name, args) = (request.spec.name, request.args);
+    let mut line = name.to_uppercase().replace('|', " ");
+    for index in (name.split('|').count()..args.len()).take(ARGUMENTS_MAX) {
+        let text = match name {
+            "acl|setuser" => redact_rule(args.get(index)),
+            "config|set" => String::from_utf8_lossy(redacted_arg(b"config", args, index)).into(),
+            _ => String::from_utf8_lossy(args.get(index)).into(),
+        };
+        let text = String::from_iter(text.chars().take(ARGUMENT_CHARS_MAX));
+        let _ = write!(
+            line,
+            " {}",
+            if text.is_empty() {
+                "\"\"".into()
+            } else {
+                escape::field(&text)
+            }
+        );
+    }
+    let session = &client.session;
+    match session.login.name().map(String::from_utf8_lossy) {
+        Some(user) => tracing::info!(
+            "user {} at {} requests {line}",
+            escape::field(&user),
+            session.address
+        ),
+        None => tracing::info!("the application requests {line}"),
+    }
+}
