@@ -4,7 +4,8 @@
   tests/recipes/run.py BINARY [RECIPE ..]
 
 A recipe is the fenced blocks of one page that follow a line `<!-- recipe: NAME -->`. Each of their lines goes to
-bash unchanged, and must exit with status 0. Variables carry over to later lines. A comment states the output:
+bash unchanged, and must exit with status 0. Variables carry over to later lines; one that the page has not set is an
+error. A comment states the output:
 
   COMMAND  # prints TEXT      the output is TEXT
   COMMAND  # wait for TEXT    the command is repeated until a line of its output is TEXT
@@ -53,7 +54,7 @@ EXPECTATION = re.compile(r"\s# (prints|wait for) (.+)$")
 @dataclass
 class Recipe:
     page: str
-    # What the page takes for granted, and what it promises afterwards; in the syntax of a recipe.
+    # The servers and files that the page takes for granted, and what it promises afterwards; in the syntax of a recipe.
     before: str = ""
     after: str = ""
 
@@ -70,11 +71,11 @@ RECIPES = {
     "quick-start": Recipe("README.md", after="quorate status | grep health  # prints health:  healthy"),
     "secure-cluster": Recipe(
         "docs/security.md",
-        before="SHOP_PASSWORD=recipe",
         after="""
             stat -c %a quorate.conf tls/*.key | uniq  # prints 600
             quorate member can-stop --server 10.0.0.2:6379 --timeout 15 $TLS
-            REDISCLI_AUTH=recipe redis-cli $TLS -h 10.0.0.3 --user shop SET shop:a 1  # wait for OK
+            REDISCLI_AUTH=$SHOP_PASSWORD redis-cli $TLS -h 10.0.0.3 --user shop SET shop:a 1  # wait for OK
+            redis-cli $TLS -h 10.0.0.3 AUTH shop '' | cut -d ' ' -f 1  # prints WRONGPASS
             env -u REDISCLI_AUTH redis-cli $TLS -h 10.0.0.3 GET shop:a  # prints NOAUTH Authentication required.
             ! redis-cli -h 10.0.0.3 PING
             curl -sf --cacert tls/ca.pem -u "default:$REDISCLI_AUTH" https://10.0.0.1:8379/ | grep -c '<h1'  # prints 1
@@ -112,7 +113,6 @@ RECIPES = {
     "standby": Recipe(
         "docs/recovery.md",
         before="""
-            DATA=$HOME/../standby
             printf 'cluster-secret recipe\\nprotected-mode no\\n' > quorate.conf
             quorate quorate.conf --bind 10.0.0.1
             redis-cli -h 10.0.0.1 SET visits 41  # prints OK
@@ -228,7 +228,7 @@ class Shell:
 
     def execute(self, line: str) -> str:
         saved = self.folder / "env"
-        script = f"set -a -o pipefail; trap 'env -0 >\"$0\"' EXIT\n{line}"
+        script = f"set -a -u -o pipefail; trap 'env -0 >\"$0\"' EXIT\n{line}"
         result = subprocess.run(
             ["bash", "-c", script, saved], cwd=self.home, env=self.env, text=True, timeout=COMMAND_TIMEOUT_S,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -245,7 +245,7 @@ class Shell:
         env = {**self.env, "RECIPE_OPTIONS": f"--cores {next(self.cores)}"}
         with open(self.folder / f"{host}.log", "w") as log:
             server = subprocess.Popen(
-                ["bash", "-c", line], cwd=machine, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                ["bash", "-u", "-c", line], cwd=machine, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         self.starting.append((host, server))
 
@@ -278,7 +278,11 @@ def run_isolated(name: str, binary: Path, folder: Path) -> int:
     recipe = RECIPES[name]
     shell = Shell(folder, binary)
     try:
-        for line in [*commands(recipe.before), *extract(name), *commands(recipe.after)]:
+        initial_env = shell.env
+        for line in commands(recipe.before):
+            shell.run(line)
+        shell.env = initial_env
+        for line in [*extract(name), *commands(recipe.after)]:
             shell.run(line)
         shell.await_servers()
     except (Failure, subprocess.TimeoutExpired) as failure:
