@@ -122,7 +122,7 @@ pub fn acl_log(
             None => merged.push(denial),
         }
     }
-    merged.sort_by_key(|entry| std::cmp::Reverse((entry.last_ms, entry.id)));
+    merged.sort_by_key(|entry| std::cmp::Reverse(entry.sequence));
     merged.truncate(count);
     let entries = merged.into_iter().map(|entry| {
         let age_s = now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0;

@@ -1,12 +1,11 @@
 //! The counters and other metrics that each core (event-loop thread) keeps for itself.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
 
 use crate::base::escape;
 use crate::base::limits::ERROR_CODES_MAX;
 
-use super::acl_log::{AclLog, AclLogEntry};
+use super::acl_log::{AclLog, AclLogCounters, AclLogEntry};
 use super::command_log::{CommandLog, CommandLogKind};
 use super::commands::CommandMetrics;
 use super::error_replies::take_error_replies;
@@ -200,7 +199,7 @@ impl CoreMetrics {
 
     /// Counts an ACL denial and adds it to the ACL log, which keeps `len_max` entries.
     #[cold]
-    pub fn record_denial(&mut self, entry: AclLogEntry, next_id: &AtomicU64, len_max: usize) {
+    pub fn record_denial(&mut self, entry: AclLogEntry, numbers: &AclLogCounters, len_max: usize) {
         let counters = &mut self.counters;
         *match entry.reason {
             "auth" => &mut counters.auth_failures,
@@ -209,7 +208,7 @@ impl CoreMetrics {
             "key" => &mut counters.acl_denied_keys,
             _ => &mut counters.acl_denied_channels,
         } += 1;
-        self.acl_log.push(entry, next_id, len_max);
+        self.acl_log.push(entry, numbers, len_max);
     }
 
     /// Resets the statistics (`CONFIG RESETSTAT`).

@@ -3,14 +3,13 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
-use crate::base::metrics::{AclLogEntry, CoreMetrics, Counters, Timing};
+use crate::base::metrics::{AclLogCounters, AclLogEntry, CoreMetrics, Counters, Timing};
 use crate::catalog::Catalog;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::wait_parts::ReadyKey;
@@ -58,7 +57,7 @@ pub(in crate::node) struct Outboxes {
     replies: Vec<Replies>,
     pub costs: CostObservers,
     acl_log_len_max: usize,
-    next_acl_log_id: Arc<AtomicU64>,
+    acl_log_counters: Arc<AclLogCounters>,
     pub pubsub: PubSub,
     pub monitors: Monitors,
     pub tracking: Tracking,
@@ -99,7 +98,7 @@ impl Outboxes {
             replies: (0..layout.cores).map(|_| Replies::default()).collect(),
             costs: CostObservers::new(shared.next_command_log_ids),
             acl_log_len_max: 0,
-            next_acl_log_id: shared.next_acl_log_id,
+            acl_log_counters: shared.acl_log_counters,
             pubsub: PubSub::new(
                 core,
                 layout,
@@ -173,6 +172,7 @@ impl Outboxes {
         let now_ms = clock::now_ms();
         let refusal = AclLogEntry {
             id: 0,
+            sequence: 0,
             count: 1,
             reason: denial.reason,
             context: denial.context,
@@ -182,7 +182,7 @@ impl Outboxes {
             first_ms: now_ms,
             last_ms: now_ms,
         };
-        metrics.record_denial(refusal, &self.next_acl_log_id, self.acl_log_len_max);
+        metrics.record_denial(refusal, &self.acl_log_counters, self.acl_log_len_max);
     }
 
     /// Whether `MONITOR`, the slow log or `HOTKEYS` needs every command that a script calls.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use crate::base::metrics::CommandLogKind;
+use crate::base::metrics::{AclLogCounters, CommandLogKind};
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
@@ -41,8 +41,7 @@ pub struct SharedState {
     pub backend: Backend,
     /// The id of the next entry of each command log.
     pub next_command_log_ids: Arc<[AtomicU64; CommandLogKind::ALL.len()]>,
-    /// The id of the next `ACL LOG` entry.
-    pub next_acl_log_id: Arc<AtomicU64>,
+    pub acl_log_counters: Arc<AclLogCounters>,
     pub scripts: ScriptWatch,
     /// A Sentinel has named this node as the master.
     pub has_sentinel_clients: Arc<AtomicBool>,
@@ -61,7 +60,7 @@ impl SharedState {
             tls: Arc::default(),
             cluster_users: Arc::default(),
             next_command_log_ids: Arc::default(),
-            next_acl_log_id: Arc::default(),
+            acl_log_counters: Arc::default(),
             scripts: ScriptWatch::default(),
             has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),

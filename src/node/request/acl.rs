@@ -317,6 +317,6 @@ fn log(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
             None => return reply_now(client, Err(Error::NOT_INTEGER)),
         },
     };
-    let continuation = Continuation::AclLog(count);
+    let continuation = Continuation::AclLog(count.min(engine.config.acl_log_len_max()));
     engine.query_all_cores(client, request.id, CoreRequest::AclLog, continuation)
 }

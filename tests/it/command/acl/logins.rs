@@ -113,6 +113,21 @@ fn acl_log_records_reason_context_and_object_of_denials() {
 }
 
 #[test]
+fn acl_log_is_ordered_and_bounded_across_cores() {
+    let server = Server::with_cores(5, &["--acllog-max-len", "3"]);
+    let mut client = server.client();
+    assert_eq!(client.run("ACL SETUSER default resetkeys"), ok());
+    let mut others = Vec::from_iter((0..16).map(|_| server.client()));
+    for (round, other) in (0..200).zip((0..others.len()).cycle()) {
+        // Repeated denials are merged, and move to the front.
+        let key = format!("k{}", round % 5);
+        assert!(others[other].run(&format!("GET {key}")).is_error("NOPERM"));
+        assert_eq!(newest_acl_log_field(&mut client, "object"), bulk(&key));
+    }
+    assert_eq!(client.run("ACL LOG 100").elements().len(), 3);
+}
+
+#[test]
 fn deluser_or_a_revoked_channel_disconnects_the_client() {
     for_each_core_count(|server| {
         let mut client = server.client();
