@@ -23,3 +23,8 @@ pub fn count_of(duration: Duration, unit: Duration) -> Option<u64> {
         .is_multiple_of(unit)
         .then(|| (nanos / unit).try_into().ok())?
 }
+
+/// An integer, or a duration that is a whole number of `unit`.
+pub fn parse_count(text: &str, unit: Duration) -> Option<u64> {
+    (text.parse().ok()).or_else(|| count_of(parse(text, None)?, unit))
+}

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::base::duration::{self, MILLISECOND};
+
 /// How durable a write must be before it is acknowledged. The levels are ordered from weak to strong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Durability {
@@ -65,7 +67,8 @@ impl Consistency {
     /// The syntax of each level as `parse` accepts it, for help texts and error messages.
     pub const NAMES: [&'static str; 4] = ["stale", "bounded <ms>", "leader", "linearizable"];
 
-    /// Parses a level, ignoring case: either one word, or `bounded` followed by a number of milliseconds.
+    /// Parses a level, ignoring case: either one word, or `bounded` followed by a number of milliseconds or a
+    /// duration.
     ///
     /// Aliases: `eventual` and `low` = stale, `medium` = leader, `strong` and `high` =
     /// linearizable.
@@ -74,7 +77,10 @@ impl Consistency {
         let rest = &words[1..];
         match (word.as_str(), rest) {
             ("stale" | "eventual" | "low", []) => Some(Consistency::Stale),
-            ("bounded", [ms]) => ms.as_ref().parse().ok().map(Consistency::Bounded),
+            ("bounded", [bound]) => {
+                let ms = duration::parse_count(bound.as_ref(), MILLISECOND)?;
+                ms.try_into().ok().map(Consistency::Bounded)
+            }
             ("leader" | "medium", []) => Some(Consistency::Leader),
             ("linearizable" | "strong" | "high", []) => Some(Consistency::Linearizable),
             _ => None,
@@ -130,8 +136,13 @@ mod tests {
             Some(Consistency::Linearizable)
         );
         assert_eq!(Consistency::parse(&["medium"]), Some(Consistency::Leader));
+        assert_eq!(
+            Consistency::parse(&["bounded", "1.5s"]),
+            Some(Consistency::Bounded(1500))
+        );
         for bad in [
             &["bounded"][..],
+            &["bounded", "500us"],
             &["bounded", "-1"],
             &["bounded", "x"],
             &["stale", "1"],

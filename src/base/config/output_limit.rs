@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::base::duration::{self, SECOND};
+
 use super::value::{format_memory, parse_memory};
 
 /// The output buffer limits of one client class. A size of 0 means no limit.
@@ -57,9 +59,8 @@ impl OutputLimits {
             *class = OutputLimit {
                 hard_bytes: bytes(&group[1])?,
                 soft_bytes: bytes(&group[2])?,
-                soft_seconds: group[3]
-                    .parse()
-                    .map_err(|_| INVALID_NUMBER_ERROR.to_string())?,
+                soft_seconds: duration::parse_count(&group[3], SECOND)
+                    .ok_or(INVALID_NUMBER_ERROR)?,
             };
         }
         Ok(self)

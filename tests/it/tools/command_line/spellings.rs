@@ -81,6 +81,18 @@ fn durations_take_units_and_keep_their_bare_numbers() {
         ok()
     );
     for (name, value) in [
+        ("consistency", "bounded 2s"),
+        ("client-output-buffer-limit", "pubsub 2 1 3m"),
+    ] {
+        assert_eq!(
+            connection.call(&["CONFIG", "SET", name, value]).unwrap(),
+            ok()
+        );
+    }
+    let limits = connection.run("CONFIG GET client-output-buffer-limit");
+    assert!(limits.elements()[1].text().ends_with("pubsub 2 1 180"));
+    for (name, value) in [
+        ("consistency", "bounded 2000"),
         ("backup-every", "86400"),
         ("cluster-election-ms", "1000"),
         ("timeout", "5400"),
