@@ -3,6 +3,7 @@ move. Answers each "check" on stdin once each has run another whole round."""
 
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from celery import Celery, chain, group
@@ -18,6 +19,10 @@ from workers import PATIENCE_S, SERVERS, eventually, workers
 URL = f"redis://{SERVERS[0]}"
 BACKEND = "django.core.cache.backends.redis.RedisCache"
 settings.configure(CACHES={"default": {"BACKEND": BACKEND, "LOCATION": f"{URL}/1"}})
+
+# Two splits, and a move from two groups.
+OWNER_CHANGES = 4
+left_to_maintenance = []
 
 app = Celery("partitioned", broker=URL, backend=URL)
 # kombu binds a queue that expires with a script over two slots.
@@ -60,7 +65,16 @@ def rq_round(number):
     high, default = (Queue(name, connection=rq_jobs.redis) for name in ("high", "default"))
     first = high.enqueue(rq_jobs.add, number, 1)
     second = default.enqueue(rq_jobs.sum_of_dependencies, depends_on=first)
-    assert eventually("a result", lambda: second.return_value(refresh=True)) == number + 1
+    started = time.monotonic()
+
+    def result():
+        # A change of a slot's owner aborts EXEC. rq then leaves a dependent job to its maintenance, every 10 minutes.
+        if time.monotonic() > started + 10:
+            left_to_maintenance.extend(default.ready_job_registry.cleanup())
+            assert len(left_to_maintenance) <= OWNER_CHANGES
+        return second.return_value(refresh=True)
+
+    assert eventually("a result", result) == number + 1
     first.delete()
     assert not Job.exists(first.id, connection=rq_jobs.redis)
 

@@ -102,7 +102,9 @@ fn freed_memory_is_usable_immediately_through_a_follower() {
 #[test]
 fn an_unconfirmed_pop_does_not_count_towards_maxmemory() {
     const ELEMENT_BYTES: u64 = 32 << 20;
-    let cluster = Cluster::start_three_nodes(&["--pop-redelivery", "yes"]);
+    // On a busy machine, copying the element can starve the leader past the default election timeout.
+    let args = ["--pop-redelivery", "yes", "--cluster-election-ms", "3000"];
+    let cluster = Cluster::start_three_nodes(&args);
     let leader = cluster.leader();
     let memory = |name| -> u64 { cluster.info_field(leader, "memory", name).parse().unwrap() };
     let (mut producer, mut consumer) = (cluster.connect(leader), cluster.connect(leader));
