@@ -15,13 +15,17 @@ const ARGUMENT_CHARS_MAX: usize = 256;
 pub(super) fn log_change(client: &Client, request: Request<'_>) {
     let (name, args) = (request.spec.name, request.args);
     let mut line = name.to_uppercase().replace('|', " ");
-    for index in (name.split('|').count()..args.len()).take(ARGUMENTS_MAX) {
+    let arguments = name.split('|').count()..args.len();
+    for index in arguments.clone().take(ARGUMENTS_MAX) {
         let text = match name {
             "acl|setuser" => redact_rule(args.get(index)),
             "config|set" => String::from_utf8_lossy(redacted_arg(b"config", args, index)).into(),
             _ => String::from_utf8_lossy(args.get(index)).into(),
         };
-        let text = String::from_iter(text.chars().take(ARGUMENT_CHARS_MAX));
+        let text = match text.char_indices().nth(ARGUMENT_CHARS_MAX) {
+            Some((end, _)) => format!("{}...", &text[..end]),
+            None => text,
+        };
         let _ = write!(
             line,
             " {}",
@@ -31,6 +35,9 @@ pub(super) fn log_change(client: &Client, request: Request<'_>) {
                 escape::field(&text)
             }
         );
+    }
+    if let more @ 1.. = arguments.len().saturating_sub(ARGUMENTS_MAX) {
+        let _ = write!(line, " ... ({more} more arguments)");
     }
     let session = &client.session;
     match session.login.name().map(String::from_utf8_lossy) {

@@ -86,8 +86,12 @@ fn changes_are_logged_with_their_user_and_without_secrets() {
     assert_eq!(connection.run("AUTH admin s3cret"), ok());
     let hash = format!("ACL SETUSER bob #{} ~k*", "5".repeat(64));
     let transfer = format!("RAFT TRANSFER {leader}");
+    let long = |length| format!("ACL DELUSER {}", "n".repeat(length));
+    let many = |count| format!("ACL DELUSER{}", " n".repeat(count));
     for (line, logged) in [
         (&hash[..], "ACL SETUSER bob #(redacted) ~k*"),
+        (&long(257), &(long(256) + "...")),
+        (&many(66), &(many(64) + " ... (2 more arguments)")),
         ("ACL DELUSER bob", "ACL DELUSER bob"),
         (
             "CONFIG SET masterauth s3cret timeout 5m",
