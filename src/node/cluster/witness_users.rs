@@ -2,7 +2,8 @@
 //! command that reaches other nodes also needs the cluster's permission.
 //!
 //! The `ClusterUsers` request has the digest of the caller's copy (u64; 0 for none). The response is the byte 0, followed
-//! by the users as a `CatalogChange` unless they have that digest.
+//! by the users as a `CatalogChange` unless they have that digest. A leader of release `826ef0a` lacks that call, and is
+//! asked for its whole shared catalog instead.
 
 use std::rc::Weak;
 use std::sync::Arc;
@@ -10,13 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::address::NodeAddress;
 use crate::base::sync::Mutex;
-use crate::catalog::Catalog;
 use crate::catalog::saved_users::SavedUsers;
+use crate::catalog::{Catalog, CatalogChange, Table};
 use crate::command::users;
 use crate::data::acl::Users;
 use crate::raft::response::unsupported;
-use crate::raft::{PeerCall, Role};
+use crate::raft::{PeerCall, Role, Transport};
 use crate::rt;
 
 use super::membership::Cluster;
@@ -25,12 +27,15 @@ use super::rpc;
 /// How long a change of the users may take to reach a witness.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same under a leader of release `826ef0a`, whose responses include all scripts.
+const CATALOG_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Default, Clone)]
 pub enum ClusterUsers {
     /// No leader has answered since this node started.
     #[default]
     Unknown,
-    /// The leader runs an earlier release.
+    /// The leader runs a release before `826ef0a`, which has no call that returns current users.
     Withheld,
     Known(Arc<Users>),
 }
@@ -44,31 +49,59 @@ pub async fn follow(cluster: Weak<Cluster>, copy: SharedClusterUsers) {
     while let Some(cluster) = cluster.upgrade()
         && cluster.rpc.group.state().role != Role::Down
     {
-        let leader = cluster
-            .rpc
-            .group
-            .leader()
-            .and_then(|leader| leader.address.parse().ok());
-        let request = [
-            &[PeerCall::ClusterUsers as u8][..],
-            &u64::to_le_bytes(digest),
-        ]
-        .concat();
-        let call = leader.map(|leader| cluster.rpc.transport.call(&leader, request.into()));
+        let leader = cluster.rpc.group.leader();
+        let leader = leader.and_then(|leader| leader.address.parse().ok());
+        let (transport, cluster_id) = (cluster.rpc.transport.clone(), cluster.cluster_id.get());
         drop(cluster);
-        if let Some(call) = call
-            && let Ok(response) = call.await
+        let mut pause = POLL_INTERVAL;
+        let request = request(PeerCall::ClusterUsers, digest);
+        if let Some(leader) = leader
+            && let Ok(mut response) = transport.call(&leader, request).await
         {
+            if response == unsupported() && cluster_id != 0 {
+                response = fetch_from_shared_catalog(&transport, &leader, cluster_id).await;
+                pause = CATALOG_POLL_INTERVAL;
+                if response == unsupported() {
+                    (*copy.lock(), digest) = (ClusterUsers::Withheld, 0);
+                }
+            }
             let rows = rpc::parse_ok(&response).filter(|rows| !rows.is_empty());
             if let Some(Ok(catalog)) = rows.map(Catalog::from_bytes) {
                 digest = SavedUsers::from_catalog(&catalog, 0).digest();
                 *copy.lock() = ClusterUsers::Known(users(&catalog).clone());
-            } else if response == unsupported() && digest == 0 {
-                *copy.lock() = ClusterUsers::Withheld;
             }
         }
-        rt::sleep(POLL_INTERVAL).await;
+        rt::sleep(pause).await;
     }
+}
+
+fn request(call: PeerCall, argument: u64) -> Bytes {
+    [&[call as u8][..], &argument.to_le_bytes()].concat().into()
+}
+
+/// What a leader of an earlier release would respond to `ClusterUsers`. While it replays its log, its catalog may still
+/// lack a password, so it is first asked whether it is loading.
+async fn fetch_from_shared_catalog(
+    transport: &Transport,
+    leader: &NodeAddress,
+    cluster_id: u64,
+) -> Bytes {
+    let fetch = async {
+        let info = Bytes::from_static(&[PeerCall::NodeInfo as u8]);
+        let info = transport.call(leader, info).await.ok()?;
+        if info == unsupported() {
+            return Some(info);
+        }
+        let fields = std::str::from_utf8(rpc::parse_ok(&info)?).ok()?;
+        fields.lines().find(|line| *line == "loading:0")?;
+        let request = request(PeerCall::SharedCatalog, cluster_id);
+        let response = transport.call(leader, request).await.ok()?;
+        let mut change = CatalogChange::from_bytes(rpc::parse_ok(&response)?).ok()?;
+        change.rows.retain(|row| row.table == Table::Users);
+        Some([&rpc::ok()[..], &change.to_bytes()].concat().into())
+    };
+    let response = fetch.await;
+    response.unwrap_or_else(|| rpc::error("the leader's users are not known"))
 }
 
 impl Cluster {

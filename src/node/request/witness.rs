@@ -28,6 +28,10 @@ const NOT_A_CLUSTER_USER: Error = Error::from_static(
     "NOPERM this command needs a user of the cluster, and this witness has its own: send it to another node",
 );
 
+const CLUSTER_USERS_WITHHELD: Error = Error::from_static(
+    "NOPERM this witness cannot check the cluster's users until the leader is upgraded: send the command to another node",
+);
+
 pub(super) const CLUSTER_USERS_UNKNOWN: Error = Error::from_static(
     "LOADING this witness has not heard from a leader yet and does not know the cluster's users",
 );
@@ -61,18 +65,20 @@ impl Engine {
         &mut self,
         clients: &mut impl Clients,
     ) -> Vec<u64> {
-        let ClusterUsers::Known(users) = self.cluster_users.lock().clone() else {
-            return Vec::new();
+        let users = match self.cluster_users.lock().clone() {
+            ClusterUsers::Known(users) => Some(users),
+            ClusterUsers::Unknown | ClusterUsers::Withheld => None,
         };
-        let checked = self.checked_cluster_users.replace(users.clone());
+        let checked = std::mem::replace(&mut self.checked_cluster_users, users.clone());
         let (nobody, mut refused) = (User::new(b"", 0, false), Vec::new());
-        if checked.is_none_or(|checked| !Arc::ptr_eq(&checked, &users)) {
+        if checked.as_ref().map(Arc::as_ptr) != users.as_ref().map(Arc::as_ptr) {
             clients.for_each(&mut |view| {
                 let Some(own) = view.session.login.user() else {
                     return;
                 };
                 let user = users
-                    .get(own.name())
+                    .as_ref()
+                    .and_then(|users| users.get(own.name()))
                     .filter(|user| implies_login(own, user));
                 if !self
                     .outbox
@@ -99,7 +105,7 @@ impl Engine {
         };
         let users = match self.cluster_users.lock().clone() {
             ClusterUsers::Unknown => return WitnessAccess::Unknown,
-            ClusterUsers::Withheld => return WitnessAccess::Granted,
+            ClusterUsers::Withheld => return WitnessAccess::Denied(CLUSTER_USERS_WITHHELD),
             ClusterUsers::Known(users) => users,
         };
         let Some(user) = users

@@ -12,6 +12,7 @@ mod partitioned;
 mod paths;
 mod rolling;
 mod surface;
+mod witness;
 
 pub use binary::release_binary;
 
