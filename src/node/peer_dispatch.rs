@@ -80,6 +80,7 @@ impl PeerDispatcher {
             PeerCall::KeepRole => Box::pin(cluster.clone().handle_keep_role()),
             PeerCall::InitialSettings => Box::pin(cluster.clone().handle_initial_settings(body())),
             PeerCall::ClusterUsers => ready(cluster.handle_users_query(&request[1..])),
+            PeerCall::IsRival => ready(cluster.handle_is_rival(&request[1..])),
             PeerCall::LogEnd => ready(cluster.handle_log_end(&request)),
             PeerCall::ReachableMembers => ready(rpc.handle_reachability_query()),
             PeerCall::AccessReport => ready(rpc.handle_access_report(body())),

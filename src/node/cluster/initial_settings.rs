@@ -2,6 +2,10 @@
 //! writes them to the catalog, so before the bootstrap each node gets those of all. Nodes that contradict each other form
 //! no cluster.
 //!
+//! The others may bootstrap by joining a node that still runs without cluster settings, as in a rollout. That node's part
+//! of the bootstrap then comes *late*: at its first start with such settings, it applies the rows that are new in its
+//! configuration.
+//!
 //! The `InitialSettings` RPC has one byte for the request's kind, and then a `CatalogChange`:
 //!
 //! | kind | the receiver | response after the byte 0 |
@@ -22,6 +26,7 @@ use crate::catalog::{Catalog, CatalogChange, Row, Table, version};
 use crate::command::{ConfiguredUsers, users};
 use crate::raft::response::{parse_error, unsupported};
 use crate::raft::{Member, PeerCall};
+use crate::rt;
 use crate::storage::log::meta::MetaStore;
 
 use super::membership::Cluster;
@@ -29,6 +34,9 @@ use super::rpc;
 
 /// Key in the meta store: the adopted rows as a `CatalogChange`, or empty.
 const ADOPTED_KEY: &str = "initial-settings";
+
+/// Key in the meta store: this node's own rows when others bootstrapped by joining it, or empty.
+const JOINED_EARLY_KEY: &str = "settings-when-joined";
 
 const REPORT: u8 = 0;
 const ADOPT: u8 = 1;
@@ -42,6 +50,8 @@ pub struct InitialSettings {
     own: CatalogChange,
     /// Those of all nodes of the bootstrap, if they are more.
     adopted: RefCell<Option<CatalogChange>>,
+    /// The own rows that come late, until the catalog has them.
+    late: RefCell<Option<Vec<Row>>>,
 }
 
 impl InitialSettings {
@@ -59,6 +69,7 @@ impl InitialSettings {
         InitialSettings {
             own,
             adopted: RefCell::default(),
+            late: RefCell::default(),
         }
     }
 
@@ -67,6 +78,35 @@ impl InitialSettings {
         let stored = meta.get(ADOPTED_KEY).filter(|rows| !rows.is_empty());
         self.adopted
             .replace(stored.and_then(|rows| CatalogChange::from_bytes(&rows).ok()));
+    }
+
+    /// Finds the rows that come late. Call it at a start with cluster settings.
+    ///
+    /// # Errors
+    /// `groups` is among them.
+    pub fn load_late(&self, meta: &MetaStore) -> Result<(), String> {
+        let stored = meta.get(JOINED_EARLY_KEY);
+        let Some(Ok(earlier)) = stored.map(|rows| CatalogChange::from_bytes(&rows)) else {
+            return Ok(());
+        };
+        let mut late = self.own.rows.clone();
+        late.retain(|row| !earlier.rows.contains(row));
+        if late.iter().any(|row| row.table == Table::Partition) {
+            return Err(
+                "groups applies only to a new cluster, but other nodes have joined this one already: start without \
+                 groups, and use RAFT SPLIT"
+                    .into(),
+            );
+        }
+        self.late.replace(Some(late));
+        Ok(())
+    }
+
+    /// Whether `row` sets a setting or user that comes late.
+    pub fn is_late(&self, row: &Row) -> bool {
+        let late = self.late.borrow();
+        let mut late = late.iter().flatten();
+        late.any(|late| (late.table, &late.name) == (row.table, &row.name))
     }
 
     /// The first change of a new cluster's catalog, without the cluster version.
@@ -246,6 +286,26 @@ impl Cluster {
         }
         self.initial_settings.adopted.replace(change);
         Ok(())
+    }
+
+    /// Records that a node is bootstrapping by joining this one, which runs without cluster settings.
+    pub(super) async fn expect_late_settings(&self) -> Result<(), String> {
+        let rows = self.initial_settings.own.to_bytes();
+        let stored = self.meta.put(JOINED_EARLY_KEY, rows).await;
+        stored.map_err(|error| format!("cannot persist the bootstrap's settings: {error}"))
+    }
+
+    /// Makes sure that late rows are not applied again, since clients may change them from now on.
+    pub fn forget_late_settings(&self) {
+        if self.initial_settings.late.take().is_none() {
+            return;
+        }
+        let meta = self.meta.clone();
+        rt::spawn(async move {
+            if let Err(error) = meta.put(JOINED_EARLY_KEY, Vec::new()).await {
+                tracing::warn!("cannot persist the end of the bootstrap: {error}");
+            }
+        });
     }
 
     /// Those of `peers` that are marked as members, if this node may join them although it was to bootstrap with them.

@@ -1,26 +1,33 @@
 //! Keeps a node whose data is that of a standalone node from serving beside the cluster that its settings name.
 //!
-//! Only a node that has never had another member is checked. A cluster that has shrunk to one node, or was recovered
-//! on one, keeps its old settings whatever runs at the other addresses now.
+//! A node that has never had another member refuses beside any other cluster. Any other sole member, such as a cluster
+//! that has shrunk to one node or was recovered on one, may have outdated settings. It refuses only beside a *rival*: a
+//! working cluster that does not have it as a member, although that cluster's own settings name it. It counts as a
+//! standalone node from then on.
 //!
 //! A refusal is persisted. Otherwise two such nodes that a supervisor restarts would take turns in serving.
+//!
+//! The `IsRival` request has the caller's address, and then those that it has discovered, separated by spaces. The
+//! response is the byte 0 and a boolean.
 
 use std::cell::{OnceCell, RefCell};
 use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::error::Fatal;
 use crate::catalog::standalone::Standalone;
-use crate::raft::{Group, Role};
+use crate::raft::{Group, PeerCall, Role};
 use crate::rt::{self, net};
 
 use super::membership::{BootstrapMode, Cluster, RETRY_INTERVAL};
 use super::membership_rpc::HelloResponse;
+use super::rpc;
 
 /// How long a check waits for the peers, and the time between two checks.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,6 +36,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The node's copy of its `standalone` file.
 pub struct StandaloneState {
     directory: PathBuf,
+    mode: BootstrapMode,
     state: RefCell<Option<Standalone>>,
     /// Why the node must stop.
     pub refusal: OnceCell<String>,
@@ -74,6 +82,7 @@ impl StandaloneState {
         .map_err(|error| Fatal::io("writing to", directory, error))?;
         Ok(StandaloneState {
             directory: directory.into(),
+            mode,
             state: RefCell::new(state),
             refusal: OnceCell::new(),
         })
@@ -81,6 +90,10 @@ impl StandaloneState {
 
     pub fn has_always_been_alone(&self) -> bool {
         self.state.borrow().is_some()
+    }
+
+    pub(super) fn runs_without_cluster_settings(&self) -> bool {
+        self.has_always_been_alone() && self.mode == BootstrapMode::Standalone
     }
 
     /// Changes the state of a node that has always been alone. `None` is for the moment before it adds a member.
@@ -91,6 +104,10 @@ impl StandaloneState {
         if !self.has_always_been_alone() {
             return Ok(());
         }
+        self.store(state).await
+    }
+
+    async fn store(&self, state: Option<Standalone>) -> Result<(), String> {
         let (directory, stored) = (self.directory.clone(), state.clone());
         let store = move || match stored {
             Some(state) => state.write(&directory),
@@ -104,20 +121,19 @@ impl StandaloneState {
 }
 
 impl Cluster {
-    /// Checks the named peers of a node that has always been alone. Call it before this node answers peers, so that a
-    /// node that already serves is not stopped by this one. Call it again afterwards, for those that start with it.
+    /// Checks the named peers of a sole member. Call it before this node answers peers, so that a node that already
+    /// serves is not stopped by this one. Call it again afterwards, for those that start with it.
     ///
     /// # Errors
     /// A peer belongs to another cluster, or did when it last answered.
-    pub async fn check_named_peers(
-        &self,
-        mode: &BootstrapMode,
-        is_answering: bool,
-    ) -> Result<(), String> {
-        if !self.standalone.has_always_been_alone() {
+    pub async fn check_named_peers(&self, is_answering: bool) -> Result<(), String> {
+        if !self.must_check_peers() {
             return Ok(());
         }
-        let peers = self.named_peers(mode).await;
+        let (mode, peers) = (&self.standalone.mode, self.named_peers().await);
+        if !self.standalone.has_always_been_alone() {
+            return self.check_rivals(&peers).await;
+        }
         let probes = peers
             .iter()
             .map(|peer| net::with_timeout(PROBE_TIMEOUT, self.identify(peer)));
@@ -143,15 +159,88 @@ impl Cluster {
             }
             (None, Some(_)) => return Ok(()),
         };
-        self.standalone
-            .set(Some(Standalone::Refused(peer.clone())))
-            .await?;
-        Err(format!(
+        let refused = Standalone::Refused(peer.clone());
+        self.standalone.set(Some(refused)).await?;
+        Err(self.refusal_message(&peer, verb))
+    }
+
+    fn refusal_message(&self, peer: &str, verb: &str) -> String {
+        format!(
             "{} has the data of a node that ran alone, but its peer {peer} {verb} to another cluster. Only one can \
              keep its data. To keep this one's, first start the other nodes with empty directories, or start this \
              one once without cluster-peers, join and discover. Otherwise give this node an empty directory",
             self.standalone.directory.display()
-        ))
+        )
+    }
+
+    fn must_check_peers(&self) -> bool {
+        // A simulated disk cannot persist a refusal.
+        let is_sole = || {
+            !cfg!(feature = "sim") && self.rpc.group.is_sole_member() && !self.has_other_groups()
+        };
+        self.standalone.mode != BootstrapMode::Standalone
+            && (self.standalone.has_always_been_alone() || is_sole())
+    }
+
+    fn has_other_groups(&self) -> bool {
+        self.rpc.group.id() != 0 || !self.group_map.borrow().is_empty()
+    }
+
+    async fn check_rivals(&self, peers: &[NodeAddress]) -> Result<(), String> {
+        let addresses = [self.address.to_string()].into_iter();
+        let addresses = Vec::from_iter(addresses.chain(self.discovered_addresses())).join(" ");
+        let request = Bytes::from([&[PeerCall::IsRival as u8], addresses.as_bytes()].concat());
+        let ask = |peer| net::with_timeout(PROBE_TIMEOUT, self.call_peer(peer, request.clone()));
+        let responses = join_all(peers.iter().map(ask)).await;
+        let is_rival = |response: Option<Option<Bytes>>| {
+            (response.flatten()).is_some_and(|response| rpc::parse_ok(&response) == Some(&[1]))
+        };
+        let rival = responses.into_iter().position(is_rival);
+        let Some(rival) = rival.filter(|_| self.must_check_peers()) else {
+            return Ok(());
+        };
+        let peer = peers[rival].to_string();
+        let refused = Standalone::Refused(peer.clone());
+        self.standalone.store(Some(refused)).await?;
+        Err(self.refusal_message(&peer, "belongs"))
+    }
+
+    /// Handles [`PeerCall::IsRival`]. A node that has always been alone is no rival, since it gives way itself.
+    pub fn handle_is_rival(&self, request: &[u8]) -> Bytes {
+        let request = String::from_utf8_lossy(request);
+        let mut addresses = request.split(' ');
+        let caller = addresses.next().unwrap_or_default();
+        let names_caller = match &self.standalone.mode {
+            BootstrapMode::Standalone => false,
+            BootstrapMode::StaticPeers(peers, _) | BootstrapMode::Join(peers) => {
+                peers.iter().any(|peer| peer.to_string() == caller)
+            }
+            // A source may list the caller under another name than the one that it announces.
+            BootstrapMode::Discovery(_) => {
+                let own = self.discovered_addresses();
+                own.iter().any(|address| address == caller) || !own.is_empty() && addresses.eq(&own)
+            }
+        };
+        let (group, members) = (&self.rpc.group, self.rpc.group.state().members);
+        let is_working = (group.leader().is_some() || group.is_sole_member())
+            && members.iter().any(|one| one.member.id == self.local.id)
+            && !self.is_removed.get();
+        let has_caller = self.address.to_string() == caller
+            || members.iter().any(|one| one.member.address == caller);
+        let is_rival = names_caller
+            && is_working
+            && !has_caller
+            && !self.has_other_groups()
+            && !self.standalone.has_always_been_alone();
+        [&rpc::ok()[..], &[is_rival.into()]].concat().into()
+    }
+
+    /// In ascending order.
+    fn discovered_addresses(&self) -> Vec<String> {
+        let addresses = self.discovery.iter().flat_map(|source| source.addresses());
+        let mut addresses = Vec::from_iter(addresses.map(|address| address.to_string()));
+        addresses.sort();
+        addresses
     }
 
     /// Whether `peer` is still among the `named` ones, and does not answer.
@@ -165,8 +254,8 @@ impl Cluster {
             .is_none()
     }
 
-    async fn named_peers(&self, mode: &BootstrapMode) -> Vec<NodeAddress> {
-        let mut peers = match (mode, &self.discovery) {
+    async fn named_peers(&self) -> Vec<NodeAddress> {
+        let mut peers = match (&self.standalone.mode, &self.discovery) {
             (BootstrapMode::StaticPeers(peers, _) | BootstrapMode::Join(peers), _) => peers.clone(),
             (_, Some(discovery)) => {
                 let started = Instant::now();
@@ -182,25 +271,24 @@ impl Cluster {
     }
 
     /// Repeats the check for as long as this node is alone, since a peer may have been unreachable.
-    pub fn watch_named_peers(self: &Rc<Self>, mode: BootstrapMode) {
-        async fn watch(cluster: Weak<Cluster>, mode: BootstrapMode) {
+    pub fn watch_named_peers(self: &Rc<Self>) {
+        async fn watch(cluster: Weak<Cluster>) {
             loop {
                 rt::sleep(PROBE_INTERVAL).await;
                 let is_watched = |cluster: &Rc<Cluster>| {
-                    cluster.standalone.has_always_been_alone()
-                        && cluster.rpc.group.state().role != Role::Down
+                    cluster.must_check_peers() && cluster.rpc.group.state().role != Role::Down
                 };
                 let Some(cluster) = cluster.upgrade().filter(is_watched) else {
                     return;
                 };
-                if let Err(reason) = cluster.check_named_peers(&mode, true).await {
+                if let Err(reason) = cluster.check_named_peers(true).await {
                     cluster.standalone.refusal.get_or_init(|| reason);
                     return;
                 }
             }
         }
-        if mode != BootstrapMode::Standalone && self.standalone.has_always_been_alone() {
-            rt::spawn(watch(Rc::downgrade(self), mode));
+        if self.must_check_peers() {
+            rt::spawn(watch(Rc::downgrade(self)));
         }
     }
 }

@@ -59,15 +59,17 @@ pub struct CatalogProposer {
 
 impl CatalogProposer {
     /// # Errors
-    /// If the configured users are invalid, or a new standalone node could not apply a setting.
+    /// If the configured users are invalid, or the node could not apply a setting of its bootstrap.
     pub fn new(config: &Config, meta: &MetaStore, is_new: bool) -> Result<CatalogProposer, Fatal> {
         let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
         let initial_settings = Rc::new(InitialSettings::new(config, &users));
         let (required, setting) = initial_settings.required_version();
         // Any other new node may be about to join a running cluster.
-        let starts_alone =
-            is_new && BootstrapMode::from_config(config) == BootstrapMode::Standalone;
-        if !starts_alone {
+        let has_cluster_settings = BootstrapMode::from_config(config) != BootstrapMode::Standalone;
+        if has_cluster_settings {
+            initial_settings.load_late(meta).map_err(Fatal::Setup)?;
+        }
+        if has_cluster_settings || !is_new {
             initial_settings.load_adopted(meta);
         } else if required > config.cluster_version_max() {
             return Err(Fatal::Setup(format!(
@@ -139,6 +141,20 @@ impl CatalogProposer {
             None => *pending = None,
         }
         change
+    }
+
+    /// The change that applies the late rows of this node's [`InitialSettings`], if the catalog lacks any.
+    fn late_change(&self, catalog: &Catalog) -> Option<CatalogChange> {
+        if !self.has_pending_config() || catalog.is_partitioned() {
+            return None;
+        }
+        let mut settings = self.differing_settings(catalog);
+        settings.retain(|(name, _)| version_of_setting(name) <= catalog.version());
+        let mut change = CatalogChange::from_settings(&settings);
+        let users = self.change_for_configured_users(catalog);
+        change.rows.extend(users.unwrap_or_default().rows);
+        change.rows.retain(|row| self.initial_settings.is_late(row));
+        (!change.rows.is_empty()).then_some(change)
     }
 
     /// Whether the configuration has yet to be applied or discarded.
@@ -320,7 +336,7 @@ impl RaftCore {
             && self.has_reported_script_memory(catalog);
         if is_ready {
             // From now on, clients' changes take precedence over the configuration.
-            proposer.discard_config(catalog);
+            self.discard_config(catalog);
             proposer.pending_default_user_reset.take();
         }
         is_ready
@@ -338,17 +354,21 @@ impl RaftCore {
         if !raft_status.is_active_leader() {
             proposer.common_version.take();
             let is_caught_up = catalog.is_initialized() && self.has_caught_up();
-            if is_caught_up && proposer.has_pending_config() {
-                proposer.discard_config(catalog);
+            if !is_caught_up {
+                return None;
             }
-            let may_propose = is_caught_up && !is_in_flight;
-            let reset = may_propose
-                .then(|| proposer.default_user_reset(catalog))
-                .flatten();
-            if reset.is_some() {
+            let late = proposer.late_change(catalog);
+            if late.is_none() && proposer.has_pending_config() {
+                self.discard_config(catalog);
+            }
+            if is_in_flight {
+                return None;
+            }
+            let change = late.or_else(|| proposer.default_user_reset(catalog));
+            if change.is_some() {
                 proposer.last_proposal_ms.set(Some(clock::monotonic_ms()));
             }
-            return reset;
+            return change;
         }
         if is_in_flight {
             return None;
@@ -384,13 +404,21 @@ impl RaftCore {
             return None;
         }
         let change = proposer.leader_proposal(catalog, is_standalone, common_version);
+        let change = change.or_else(|| proposer.late_change(catalog));
         let change = change.or_else(|| proposer.default_user_reset(catalog));
         match change {
             Some(_) => proposer.last_proposal_ms.set(Some(clock::monotonic_ms())),
-            None if catalog.is_initialized() => proposer.discard_config(catalog),
+            None if catalog.is_initialized() => self.discard_config(catalog),
             None => {}
         }
         change
+    }
+
+    fn discard_config(&self, catalog: &Catalog) {
+        self.catalog_proposer.discard_config(catalog);
+        if let Some(cluster) = &self.cluster {
+            cluster.forget_late_settings();
+        }
     }
 
     /// Whether a follower has applied every entry in its log.

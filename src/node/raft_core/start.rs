@@ -311,14 +311,14 @@ async fn start_cluster(
     log: &dyn Log,
 ) -> Result<Rc<PeerDispatcher>, Fatal> {
     let start = async {
-        cluster.check_named_peers(&mode, false).await?;
-        let dispatcher = PeerDispatcher::start(cluster.clone(), mode.clone(), withholds_vote);
-        cluster.check_named_peers(&mode, true).await?;
+        cluster.check_named_peers(false).await?;
+        let dispatcher = PeerDispatcher::start(cluster.clone(), mode, withholds_vote);
+        cluster.check_named_peers(true).await?;
         Ok(dispatcher)
     };
     let started = start.await;
     match started {
-        Ok(_) => cluster.watch_named_peers(mode),
+        Ok(_) => cluster.watch_named_peers(),
         Err(_) => stop_raft(&cluster.rpc.group, log, Some(&cluster)).await?,
     }
     started.map_err(Fatal::Setup)

@@ -90,6 +90,10 @@ peer_calls! {
     /// Asks for the cluster's users.
     ClusterUsers = 44,
 
+    // node/cluster/standalone.rs
+    /// Asks whether a node serves in another cluster although its settings name the caller.
+    IsRival = 45,
+
     // node/cluster/presence.rs
     /// Asks the leader which members it can reach.
     ReachableMembers = 12,
@@ -216,6 +220,7 @@ mod tests {
             (42, PeerCall::BootstrapPromise),
             (43, PeerCall::InitialSettings),
             (44, PeerCall::ClusterUsers),
+            (45, PeerCall::IsRival),
             (60, PeerCall::HandoffOffer),
             (61, PeerCall::SentinelReferral),
             (62, PeerCall::NodeInfo),

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use crate::groups::{await_reply, expect_exit, run_tool};
-use crate::kit::{Cluster, bulk, eventually, ok, program};
+use crate::kit::{Cluster, TEST_TIMEOUT, bulk, eventually, ok, program};
 
 const FOREIGN_PEER: &str = "has the data of a node that ran alone";
 
@@ -409,4 +409,103 @@ fn a_rollout_of_discovery_to_one_running_node_after_another_forms_a_cluster() {
     cluster.stop(1);
     cluster.start(1, &args);
     cluster.await_writable_voters(2);
+}
+
+#[test]
+fn the_last_node_of_a_rollout_applies_its_new_settings_once() {
+    for is_leader in [true, false] {
+        let mut cluster = Cluster::on_loopback(3, &[]);
+        let peers = cluster.peers(3);
+        let old = ["--maxmemory-samples", "7"];
+        cluster.start(2, &old);
+        cluster.await_loaded(2);
+        (0..2).for_each(|node| cluster.start(node, &["--cluster-peers", &peers]));
+        cluster.await_writable_voters(3);
+        await_reply(&cluster, 0, "CONFIG SET maxmemory-samples 8", "OK");
+        if is_leader {
+            for node in 0..2 {
+                let line = format!("RAFT DEMOTE {}", cluster.address(node));
+                await_reply(&cluster, 2, &line, "OK");
+            }
+        }
+        let new = [
+            "--cluster-peers",
+            &peers,
+            "--requirepass",
+            "secret",
+            "--min-durability",
+            "high",
+        ];
+        let new = [&old[..], &new].concat();
+        cluster.stop(2);
+        cluster.start(2, &[&new[..], &["--groups", "3"]].concat());
+        cluster.expect_failure(2, "groups applies only to a new cluster");
+        cluster.start(2, &new);
+        (0..3).for_each(|node| await_reply(&cluster, node, "GET k", "-NOAUTH"));
+        await_log_line(&cluster, &[2], "ignoring \"maxmemory-samples 7\"");
+        let mut admin = cluster.endpoint(0).open(TEST_TIMEOUT).unwrap();
+        assert_eq!(admin.run("AUTH secret"), ok());
+        for (name, value) in [("min-durability", "high"), ("maxmemory-samples", "8")] {
+            let reply = admin.run(&format!("CONFIG GET {name}"));
+            assert_eq!(reply.elements()[1], bulk(value));
+        }
+        assert_eq!(admin.run("CONFIG SET min-durability low"), ok());
+        cluster.stop(2);
+        cluster.start(2, &new);
+        await_log_line(&cluster, &[2], "ignoring \"min-durability high\"");
+    }
+}
+
+#[test]
+fn of_several_nodes_that_were_each_recovered_only_the_first_serves() {
+    let mut cluster = Cluster::start_three_nodes(&[]);
+    await_reply(&cluster, 0, "SET k v", "OK");
+    (0..3).for_each(|node| await_reply(&cluster, node, "EXISTS k", ":1"));
+    (0..3).for_each(|node| cluster.kill(node));
+    let peers = cluster.peers(3);
+    for node in 0..3 {
+        let args = ["--cluster-recover", "--yes"];
+        expect_exit(&cluster.run_to_exit(node, &args), 0, &[]);
+    }
+    let args = ["--cluster-peers", &peers];
+    cluster.start(0, &args);
+    await_reply(&cluster, 0, "SET lock 1 NX", "OK");
+    cluster.start(1, &args);
+    cluster.expect_failure(1, FOREIGN_PEER);
+    // It does not take its turn while the first is down.
+    cluster.stop(0);
+    cluster.start(1, &args);
+    cluster.expect_failure(1, "does not answer");
+    cluster.wipe(1);
+    cluster.start(0, &args);
+    cluster.start(1, &["--join", &cluster.address(0)]);
+    await_reply(&cluster, 1, "EXISTS lock", ":1");
+    cluster.start(2, &args);
+    cluster.expect_failure(2, FOREIGN_PEER);
+}
+
+#[test]
+fn a_recovered_node_starts_beside_the_cluster_that_still_has_it_as_a_member() {
+    let mut cluster = Cluster::start_three_nodes(&[]);
+    await_reply(&cluster, 0, "SET k v", "OK");
+    (0..3).for_each(|node| await_reply(&cluster, node, "EXISTS k", ":1"));
+    (0..3).for_each(|node| cluster.kill(node));
+    let args = ["--cluster-recover", "--yes"];
+    expect_exit(&cluster.run_to_exit(0, &args), 0, &[]);
+    let peers = cluster.peers(3);
+    for node in [1, 2, 0] {
+        cluster.start(node, &["--cluster-peers", &peers]);
+    }
+    (0..3).for_each(|node| await_reply(&cluster, node, "EXISTS k", ":1"));
+}
+
+#[test]
+fn a_wiped_member_rejoins_while_the_cluster_version_is_held_back() {
+    let mut cluster = Cluster::on_loopback(3, &["--cluster-version-max", "2"]);
+    cluster.bootstrap(3);
+    cluster.stop(2);
+    cluster.wipe(2);
+    let peers = cluster.peers(3);
+    cluster.start(2, &["--cluster-peers", &peers, "--min-durability", "high"]);
+    await_log_line(&cluster, &[2], "ignoring \"min-durability high\"");
 }
