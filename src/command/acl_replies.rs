@@ -109,22 +109,9 @@ pub fn genpass(args: Args<'_>) -> Result<Reply<'static>, Error> {
     Ok(Reply::bulk_owned(text))
 }
 
-/// `ACL LOG`: the newest `count` denials of all cores, with similar ones merged.
-pub fn acl_log(
-    all: impl Iterator<Item = AclLogEntry>,
-    count: usize,
-    now_ms: u64,
-) -> Reply<'static> {
-    let mut merged: Vec<AclLogEntry> = Vec::new();
-    for denial in all {
-        match merged.iter_mut().find(|entry| entry.can_merge(&denial)) {
-            Some(known) => known.merge(denial),
-            None => merged.push(denial),
-        }
-    }
-    merged.sort_by_key(|entry| std::cmp::Reverse(entry.sequence));
-    merged.truncate(count);
-    let entries = merged.into_iter().map(|entry| {
+/// `ACL LOG`
+pub fn acl_log(entries: Vec<AclLogEntry>, now_ms: u64) -> Reply<'static> {
+    let entries = entries.into_iter().map(|entry| {
         let age_s = now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0;
         let fields = [
             ("count", Reply::Int(entry.count as i64)),

@@ -1,7 +1,6 @@
 //! `ACL LOG`: failed authentications and ACL denials.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A denial is merged into a matching entry that is at most this old, as in Redis.
 const MERGE_WINDOW_MS: u64 = 60_000;
@@ -15,10 +14,7 @@ const OBJECT_BYTES_MAX: usize = 1024;
 /// One failed authentication or ACL denial, with the number of times that it occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclLogEntry {
-    /// The position of the first occurrence among the node's entries.
     pub id: u64,
-    /// The position of the last occurrence among the node's denials. Timestamps are too coarse to order them.
-    pub sequence: u64,
     pub count: u64,
     /// What was denied: `command`, `key`, `channel` or `auth`.
     pub reason: &'static str,
@@ -36,53 +32,41 @@ pub struct AclLogEntry {
 
 impl AclLogEntry {
     /// Whether both entries describe the same denial within the merge window.
-    pub fn can_merge(&self, other: &AclLogEntry) -> bool {
+    fn can_merge(&self, other: &AclLogEntry) -> bool {
         self.last_ms.abs_diff(other.last_ms) <= MERGE_WINDOW_MS
             && (self.reason, self.context) == (other.reason, other.context)
             && (&self.object, &self.user) == (&other.object, &other.user)
     }
 
-    /// Merges a matching entry into this one.
-    pub fn merge(&mut self, other: AclLogEntry) {
+    /// Merges a later, matching entry into this one.
+    fn merge(&mut self, other: AclLogEntry) {
         self.count += other.count;
-        self.first_ms = self.first_ms.min(other.first_ms);
-        self.id = self.id.min(other.id);
-        if other.sequence > self.sequence {
-            (self.client, self.last_ms) = (other.client, other.last_ms);
-            self.sequence = other.sequence;
-        }
+        (self.client, self.last_ms) = (other.client, other.last_ms);
     }
 }
 
-/// The counters that number the entries of all cores.
-#[derive(Debug, Default)]
-pub struct AclLogCounters {
-    next_id: AtomicU64,
-    next_sequence: AtomicU64,
-}
-
-/// The bounded ACL log of one core (event-loop thread).
+/// The bounded ACL log of a node.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AclLog {
     entries: VecDeque<AclLogEntry>,
+    next_id: u64,
 }
 
 impl AclLog {
     /// Adds an entry, or merges it into a matching one, and keeps the newest `len_max` entries.
-    pub fn push(&mut self, mut entry: AclLogEntry, counters: &AclLogCounters, len_max: usize) {
-        entry.sequence = counters.next_sequence.fetch_add(1, Ordering::Relaxed);
+    pub fn push(&mut self, mut entry: AclLogEntry, len_max: usize) {
         entry.object.truncate(OBJECT_BYTES_MAX);
         entry.user.truncate(OBJECT_BYTES_MAX);
         let mut newest = self.entries.iter().take(MERGE_SCAN_ENTRIES);
         let existing = newest.position(|logged| logged.can_merge(&entry));
         let entry = match existing.and_then(|index| self.entries.remove(index)) {
             Some(mut existing) => {
-                entry.id = existing.id;
                 existing.merge(entry);
                 existing
             }
             None => {
-                entry.id = counters.next_id.fetch_add(1, Ordering::Relaxed);
+                entry.id = self.next_id;
+                self.next_id += 1;
                 entry
             }
         };
@@ -106,10 +90,9 @@ mod tests {
 
     #[test]
     fn repeated_denials_are_merged_and_the_log_is_bounded() {
-        let (mut log, counters) = (AclLog::default(), AclLogCounters::default());
+        let mut log = AclLog::default();
         let entry = |object: &str, at_ms| AclLogEntry {
             id: 0,
-            sequence: 0,
             count: 1,
             reason: "key",
             context: "toplevel",
@@ -120,7 +103,7 @@ mod tests {
             last_ms: at_ms,
         };
         for (object, at_ms) in [("a", 1), ("b", 2), ("a", 3), ("a", 70_000), ("c", 70_001)] {
-            log.push(entry(object, at_ms), &counters, 3);
+            log.push(entry(object, at_ms), 3);
         }
         let retained = log
             .entries()
@@ -130,7 +113,7 @@ mod tests {
             [(3, 1, 70_001), (2, 1, 70_000), (0, 2, 1)]
         );
         assert_eq!(log.entries().last().unwrap().client, "at 3");
-        log.push(entry(&"x".repeat(5000), 70_002), &counters, 3);
+        log.push(entry(&"x".repeat(5000), 70_002), 3);
         assert_eq!(log.entries().next().unwrap().object.len(), OBJECT_BYTES_MAX);
         log.clear();
         assert_eq!(log.entries().count(), 0);

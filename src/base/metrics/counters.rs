@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use crate::base::escape;
 use crate::base::limits::ERROR_CODES_MAX;
 
-use super::acl_log::{AclLog, AclLogCounters, AclLogEntry};
 use super::command_log::{CommandLog, CommandLogKind};
 use super::commands::CommandMetrics;
 use super::error_replies::take_error_replies;
@@ -143,7 +142,6 @@ pub struct CoreMetrics {
     pub stage_latencies: StageLatencies,
     pub request_latencies: RequestLatencies,
     pub command_logs: [CommandLog; CommandLogKind::ALL.len()],
-    pub acl_log: AclLog,
     pub iteration_budget: IterationBudget,
     pub latency_events: LatencyEvents,
     /// Counts the commands that are known to be fast, so that [`Timing`] can time only every n-th of them.
@@ -197,32 +195,29 @@ impl CoreMetrics {
         self.errors.merge(&codes);
     }
 
-    /// Counts an ACL denial and adds it to the ACL log, which keeps `len_max` entries.
+    /// Counts an ACL denial with this `ACL LOG` reason.
     #[cold]
-    pub fn record_denial(&mut self, entry: AclLogEntry, numbers: &AclLogCounters, len_max: usize) {
+    pub fn count_denial(&mut self, reason: &str) {
         let counters = &mut self.counters;
-        *match entry.reason {
+        *match reason {
             "auth" => &mut counters.auth_failures,
             "command" => &mut counters.acl_denied_commands,
             "tls-cert" => &mut counters.acl_denied_certificates,
             "key" => &mut counters.acl_denied_keys,
             _ => &mut counters.acl_denied_channels,
         } += 1;
-        self.acl_log.push(entry, numbers, len_max);
     }
 
     /// Resets the statistics (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
-        // Keep the command logs, the latency events and the ACL log: as in Redis, each has its own reset command.
-        let (command_logs, latency_events, acl_log) = (
+        // Keep the command logs and the latency events: as in Redis, each has its own reset command.
+        let (command_logs, latency_events) = (
             std::mem::take(&mut self.command_logs),
             std::mem::take(&mut self.latency_events),
-            std::mem::take(&mut self.acl_log),
         );
         *self = CoreMetrics {
             command_logs,
             latency_events,
-            acl_log,
             ..CoreMetrics::default()
         };
     }

@@ -28,7 +28,7 @@ mod snapshot;
 mod stages;
 mod timing;
 
-pub use acl_log::{AclLog, AclLogCounters, AclLogEntry};
+pub use acl_log::{AclLog, AclLogEntry};
 pub use command_log::{CommandLogEntry, CommandLogKind};
 pub use commands::{CommandMetrics, CommandStats};
 pub use counters::{CoreMetrics, Counters, ErrorCounts};

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
-use crate::base::metrics::{AclLogCounters, AclLogEntry, CoreMetrics, Counters, Timing};
+use crate::base::metrics::{AclLog, AclLogEntry, CoreMetrics, Counters, Timing};
+use crate::base::sync::Mutex;
 use crate::catalog::Catalog;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::wait_parts::ReadyKey;
@@ -57,7 +58,7 @@ pub(in crate::node) struct Outboxes {
     replies: Vec<Replies>,
     pub costs: CostObservers,
     acl_log_len_max: usize,
-    acl_log_counters: Arc<AclLogCounters>,
+    pub acl_log: Arc<Mutex<AclLog>>,
     pub pubsub: PubSub,
     pub monitors: Monitors,
     pub tracking: Tracking,
@@ -98,7 +99,7 @@ impl Outboxes {
             replies: (0..layout.cores).map(|_| Replies::default()).collect(),
             costs: CostObservers::new(shared.next_command_log_ids),
             acl_log_len_max: 0,
-            acl_log_counters: shared.acl_log_counters,
+            acl_log: shared.acl_log,
             pubsub: PubSub::new(
                 core,
                 layout,
@@ -172,7 +173,6 @@ impl Outboxes {
         let now_ms = clock::now_ms();
         let refusal = AclLogEntry {
             id: 0,
-            sequence: 0,
             count: 1,
             reason: denial.reason,
             context: denial.context,
@@ -182,7 +182,8 @@ impl Outboxes {
             first_ms: now_ms,
             last_ms: now_ms,
         };
-        metrics.record_denial(refusal, &self.acl_log_counters, self.acl_log_len_max);
+        metrics.count_denial(denial.reason);
+        self.acl_log.lock().push(refusal, self.acl_log_len_max);
     }
 
     /// Whether `MONITOR`, the slow log or `HOTKEYS` needs every command that a script calls.

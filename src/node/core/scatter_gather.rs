@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use crate::base::config::Name;
 use crate::base::metrics::{
-    AclLogEntry, CommandLogEntry, CommandLogKind, CoreMetrics, Histogram, KeyspaceInfo,
-    PersistenceInfo,
+    CommandLogEntry, CommandLogKind, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo,
 };
 use crate::client::{ClientFilter, SourceLinkStatus};
 use crate::command::session::Redirect;
@@ -72,9 +71,6 @@ pub enum CoreRequest {
     /// What the core has measured for `HOTKEYS`.
     HotKeys,
     ChangeHotKeys(HotKeysChange, Timestamp),
-    /// The core's `ACL LOG` entries.
-    AclLog,
-    ResetAclLog,
     /// Raft core: wait until enough nodes acknowledge a connection's writes. Carries the group id and log index of the
     /// connection's writes in other Raft groups, and a timeout in ms.
     Acks(ReplicaWait, Vec<(u16, u64)>, u64),
@@ -141,7 +137,6 @@ pub enum CoreResponse {
     HotKeys(Option<Box<HotKeysReport>>),
     /// A change had nothing to do. The reply is null.
     Unchanged,
-    AclLog(Vec<AclLogEntry>),
     Count(usize),
     /// The requested connection, if the responding core has it.
     Client(Option<Redirect>),
@@ -289,8 +284,6 @@ pub enum Continuation {
     /// The length of a command log, which is at most this.
     CommandLogLen(usize),
     HotKeys,
-    /// `ACL LOG` with at most this many entries.
-    AclLog(usize),
     /// `CLIENT KILL` replies `OK` in its old form (`CLIENT KILL addr`), and with a count in its filter form.
     ClientKill {
         old_form: bool,

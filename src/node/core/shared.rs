@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use crate::base::metrics::{AclLogCounters, CommandLogKind};
+use crate::base::metrics::{AclLog, CommandLogKind};
+use crate::base::sync::Mutex;
 use crate::features::changes::FeedWriter;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
@@ -41,7 +42,7 @@ pub struct SharedState {
     pub backend: Backend,
     /// The id of the next entry of each command log.
     pub next_command_log_ids: Arc<[AtomicU64; CommandLogKind::ALL.len()]>,
-    pub acl_log_counters: Arc<AclLogCounters>,
+    pub acl_log: Arc<Mutex<AclLog>>,
     pub scripts: ScriptWatch,
     /// A Sentinel has named this node as the master.
     pub has_sentinel_clients: Arc<AtomicBool>,
@@ -60,7 +61,7 @@ impl SharedState {
             tls: Arc::default(),
             cluster_users: Arc::default(),
             next_command_log_ids: Arc::default(),
-            acl_log_counters: Arc::default(),
+            acl_log: Arc::default(),
             scripts: ScriptWatch::default(),
             has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::base::clock;
 use crate::base::config::replace_file;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{
@@ -18,7 +19,6 @@ use crate::data::acl::{
 use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
-use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 
 use super::admit::acl_log_context;
 use super::audit::log_change;
@@ -305,18 +305,19 @@ fn log(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
         _ if args.len() > 3 => return engine.refuse(client, arity_error(args)),
         None => DEFAULT_LOG_COUNT,
         Some(_) if args.is(2, "reset") => {
-            return engine.query_all_cores(
-                client,
-                request.id,
-                CoreRequest::ResetAclLog,
-                Continuation::Done,
-            );
+            return reply_after_pending_requests(client, || {
+                engine.outbox.acl_log.lock().clear();
+                Ok(Reply::Ok)
+            });
         }
         Some(count) => match parse_int(count) {
             Some(count) => count.max(0) as usize,
             None => return reply_now(client, Err(Error::NOT_INTEGER)),
         },
     };
-    let continuation = Continuation::AclLog(count.min(engine.config.acl_log_len_max()));
-    engine.query_all_cores(client, request.id, CoreRequest::AclLog, continuation)
+    reply_after_pending_requests(client, || {
+        let log = &engine.outbox.acl_log;
+        let entries = log.lock().entries().take(count).cloned().collect();
+        Ok(acl_replies::acl_log(entries, clock::now_ms()))
+    })
 }

@@ -12,7 +12,7 @@ use crate::client::{
     Clients, SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
 };
 use crate::command::session::RedirectLookup;
-use crate::command::{EXEC_ID, acl_replies, built_in_command, by_id, latency, lua, memory};
+use crate::command::{EXEC_ID, built_in_command, by_id, latency, lua, memory};
 use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
@@ -147,10 +147,6 @@ impl Engine {
             Continuation::CommandLogGet(count) => command_log_reply(responses, *count),
             Continuation::HotKeys => hot_keys::report_reply(payloads!(HotKeys in responses)),
             Continuation::Done if matches!(responses[..], [CoreResponse::Unchanged]) => Reply::Null,
-            Continuation::AclLog(count) => {
-                let denials = payloads!(AclLog in responses).flatten();
-                acl_replies::acl_log(denials.cloned(), *count, clock::now_ms())
-            }
             Continuation::CommandLogLen(len_max) => {
                 let entries = payloads!(CommandLog in responses).map(Vec::len);
                 Reply::count(entries.sum::<usize>().min(*len_max))

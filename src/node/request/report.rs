@@ -191,13 +191,6 @@ impl Engine {
                     Err(error) => CoreResponse::Refused(error),
                 }
             }
-            CoreRequest::AclLog => {
-                CoreResponse::AclLog(self.metrics.acl_log.entries().cloned().collect())
-            }
-            CoreRequest::ResetAclLog => {
-                self.metrics.acl_log.clear();
-                CoreResponse::Done(Ok(()))
-            }
             CoreRequest::ResetLatencies(names) => {
                 CoreResponse::LatencyEvents(self.reset_latencies(&names))
             }

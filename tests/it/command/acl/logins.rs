@@ -124,7 +124,14 @@ fn acl_log_is_ordered_and_bounded_across_cores() {
         assert!(others[other].run(&format!("GET {key}")).is_error("NOPERM"));
         assert_eq!(newest_acl_log_field(&mut client, "object"), bulk(&key));
     }
-    assert_eq!(client.run("ACL LOG 100").elements().len(), 3);
+    // As in Redis, a new limit applies at the next denial.
+    for limit in [3, 0, 100] {
+        assert_eq!(
+            client.run(&format!("CONFIG SET acllog-max-len {limit}")),
+            ok()
+        );
+        assert_eq!(client.run("ACL LOG 100").elements().len(), 3);
+    }
 }
 
 #[test]
