@@ -24,7 +24,13 @@ pub fn count_of(duration: Duration, unit: Duration) -> Option<u64> {
         .then(|| (nanos / unit).try_into().ok())?
 }
 
+/// As [`parse`] without a default unit, but refuses `M`. That means months, and people who type `30M` mean minutes.
+pub fn parse_unambiguous(text: &str) -> Option<Duration> {
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    parse(text, None).filter(|_| !units.any(|unit| unit == "M"))
+}
+
 /// An integer, or a duration that is a whole number of `unit`.
 pub fn parse_count(text: &str, unit: Duration) -> Option<u64> {
-    (text.parse().ok()).or_else(|| count_of(parse(text, None)?, unit))
+    (text.parse().ok()).or_else(|| count_of(parse_unambiguous(text)?, unit))
 }

@@ -241,7 +241,7 @@ impl ReplicaState {
             self.over_soft_limit_since_ms = None;
         } else {
             let since_ms = *self.over_soft_limit_since_ms.get_or_insert(now_ms);
-            if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
+            if now_ms.saturating_sub(since_ms) > limit.soft_seconds.saturating_mul(1000) {
                 return self.disconnect("client-output-buffer-limit exceeded (soft limit)");
             }
         }

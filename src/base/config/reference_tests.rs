@@ -12,7 +12,7 @@ Generated from `src/base/config/table.rs` by `scripts/fix`; do not edit.
 
 Settings come from a file in redis.conf syntax (one `directive value ..` per line, `#` comments, `include path`), \
 from standard input (`-`) and from the command line, in that order. The last value wins. Sizes take Redis' units, \
-such as `512mb`. A time is a number in the unit that its description names, or a duration such as `500ms`, `1.5h` or `7d`. Put secrets in the file: `ps` shows the command line.
+such as `512mb`. A time is a number in the unit that its description names, or a duration such as `500ms`, `1.5h` or `7d`; write `m` for minutes and `months` for months. Put secrets in the file: `ps` shows the command line.
 
 ```
 quorate /etc/quorate/quorate.conf --port 7000 --durability medium

@@ -236,7 +236,8 @@ fn parse_time(word: &str, unit: Duration) -> Result<i64, String> {
     if let Ok(count) = word.parse() {
         return Ok(count);
     }
-    let given = duration::parse(word, None).ok_or("argument couldn't be parsed into an integer")?;
+    let given =
+        duration::parse_unambiguous(word).ok_or("argument couldn't be parsed into an integer")?;
     let count = duration::count_of(given, unit).and_then(|count| count.try_into().ok());
     count.ok_or_else(|| {
         format!(

@@ -145,7 +145,7 @@ impl Connections {
             connection.over_soft_limit_since_ms = None;
         } else {
             let since_ms = *connection.over_soft_limit_since_ms.get_or_insert(now_ms);
-            if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
+            if now_ms.saturating_sub(since_ms) > limit.soft_seconds.saturating_mul(1000) {
                 return self.abort_for_output_limit(id);
             }
         }

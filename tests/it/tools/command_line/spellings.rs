@@ -109,6 +109,7 @@ fn durations_take_units_and_keep_their_bare_numbers() {
         ("500ms", "a multiple of 1s"),
         ("1000y", "between"),
         ("1,200", "integer"),
+        ("30M", "integer"),
     ] {
         let reply = connection.run(&format!("CONFIG SET timeout {value}"));
         assert!(reply.text().contains(reason), "{reply:?}");
