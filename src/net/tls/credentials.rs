@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use rustls::crypto::ring::default_provider;
+use rustls::pki_types::UnixTime;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 
@@ -32,6 +33,8 @@ pub fn reload_count() -> u64 {
 pub struct PeerTlsConfig {
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
+    /// Why peers with this node's CA file reject its certificate.
+    pub rejection: Option<Arc<str>>,
 }
 
 /// Empty for a node without TLS.
@@ -83,11 +86,18 @@ fn peer_config(settings: &Settings, identity: &Identity) -> Result<PeerTlsConfig
         return Err(path_error(&settings.certificate, &reason));
     }
     let trust = Trust::of(&settings.load_peer_authorities()?)?;
+    let verifier = trust.client_verifier(false)?;
+    let (certificate, intermediates) = (identity.certificate(), identity.intermediates());
+    let verified = verifier.verify_client_cert(certificate, intermediates, UnixTime::now());
+    let rejection = verified.err().map(|error| {
+        let reason = format!("nodes with this tls-ca-cert-file reject it: {error}");
+        path_error(&settings.certificate, &reason).into()
+    });
     let provider = Arc::new(default_provider());
     let server = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| error.to_string())?
-        .with_client_cert_verifier(trust.client_verifier(false)?)
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(identity.resolver());
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
@@ -98,6 +108,7 @@ fn peer_config(settings: &Settings, identity: &Identity) -> Result<PeerTlsConfig
     Ok(PeerTlsConfig {
         client: client.into(),
         server: server.into(),
+        rejection,
     })
 }
 
@@ -134,11 +145,21 @@ impl Credentials {
                 format!("not valid for {host}, so other nodes could not connect to this one");
             return Err(path_error(&settings.certificate, &reason));
         }
+        if let Some(reason) = loaded.peers.as_ref().and_then(|one| one.rejection.as_ref())
+            && self.peer_rejection().is_none()
+        {
+            return Err(reason.to_string());
+        }
         if !loaded.expiries.is_empty() {
             tracing::info!("TLS certificates reloaded");
         }
         (*self.current.lock(), *current_settings) = (loaded, Some(settings));
         Ok(())
+    }
+
+    /// See [`PeerTlsConfig::rejection`]. A reload that would cause one is refused.
+    pub fn peer_rejection(&self) -> Option<String> {
+        Some(self.peers()?.rejection?.to_string())
     }
 
     /// Makes reloads refuse a certificate that is not valid for `host`, at which peers reach this node.

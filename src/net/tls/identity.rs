@@ -137,6 +137,10 @@ impl Identity {
         &self.key.cert[0]
     }
 
+    pub fn intermediates(&self) -> &[CertificateDer<'static>] {
+        &self.key.cert[1..]
+    }
+
     /// For both sides of a handshake.
     pub fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(self.key.clone().into())

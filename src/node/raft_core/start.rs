@@ -444,6 +444,9 @@ pub(super) async fn listen(
     if !has_address {
         return Ok(None);
     }
+    if let Some(warning) = tls.peer_rejection() {
+        tracing::warn!("{warning}");
+    }
     match (
         membership::check_certificate_name(config),
         membership::advertised_address(config),

@@ -113,6 +113,7 @@ fn startup_warnings(config: &Config) -> Vec<String> {
     warnings.extend(check_certificate_name(config).err());
     let tls = Credentials::load(config).unwrap_or_default();
     warnings.extend(tls.expiry_warning(clock::now_ms()));
+    warnings.extend(tls.peer_rejection());
     if let Some(path) = config.pid_file()
         && let Err(error) = machine::can_write_file(path, Some(config.dir()))
     {

@@ -67,6 +67,12 @@ fn the_ca_and_all_certificates_rotate_without_a_restart() {
             });
         }
     };
+    let refused = cluster.connect(1).run(&format!(
+        "CONFIG SET tls-cert-file {} tls-key-file {}",
+        new.path("server.pem"),
+        new.path("server.key")
+    ));
+    assert!(refused.text().contains("reject it"), "{refused:?}");
     install("ca.pem", &[&old, &new]);
     reload(&cluster, 1);
     install("server.pem", &[&new]);
