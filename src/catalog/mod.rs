@@ -411,7 +411,7 @@ impl Catalog {
     }
 
     /// The value of a row.
-    fn row(&self, table: Table, name: &[u8]) -> Option<&[u8]> {
+    pub fn row(&self, table: Table, name: &[u8]) -> Option<&[u8]> {
         self.rows.get(&table)?.get(name).map(|value| &**value)
     }
 

@@ -116,7 +116,7 @@ async fn prepare_new_member(
             return Err(failed(format!("{address}: {reason}")));
         }
     }
-    cluster.standalone.set(None).await.map_err(failed)?;
+    cluster.stop_running_alone().await.map_err(failed)?;
     Ok(member)
 }
 

@@ -2,10 +2,6 @@
 //! writes them to the catalog, so before the bootstrap each node gets those of all. Nodes that contradict each other form
 //! no cluster.
 //!
-//! The others may bootstrap by joining a node that still runs without cluster settings, as in a rollout. That node's part
-//! of the bootstrap then comes *late*: at its first start with such settings, it applies the rows that are new in its
-//! configuration.
-//!
 //! The `InitialSettings` RPC has one byte for the request's kind, and then a `CatalogChange`:
 //!
 //! | kind | the receiver | response after the byte 0 |
@@ -26,17 +22,13 @@ use crate::catalog::{Catalog, CatalogChange, Row, Table, version};
 use crate::command::{ConfiguredUsers, users};
 use crate::raft::response::{parse_error, unsupported};
 use crate::raft::{Member, PeerCall};
-use crate::rt;
 use crate::storage::log::meta::MetaStore;
 
 use super::membership::Cluster;
-use super::rpc;
+use super::{earlier_release, rpc};
 
 /// Key in the meta store: the adopted rows as a `CatalogChange`, or empty.
 const ADOPTED_KEY: &str = "initial-settings";
-
-/// Key in the meta store: this node's own rows when others bootstrapped by joining it, or empty.
-const JOINED_EARLY_KEY: &str = "settings-when-joined";
 
 const REPORT: u8 = 0;
 const ADOPT: u8 = 1;
@@ -47,11 +39,9 @@ const ALONE_AND_LACKS_ROWS: u8 = 1;
 const ALONE_AND_HAS_ROWS: u8 = 2;
 
 pub struct InitialSettings {
-    own: CatalogChange,
+    pub(super) own: CatalogChange,
     /// Those of all nodes of the bootstrap, if they are more.
     adopted: RefCell<Option<CatalogChange>>,
-    /// The own rows that come late, until the catalog has them.
-    late: RefCell<Option<Vec<Row>>>,
 }
 
 impl InitialSettings {
@@ -69,7 +59,6 @@ impl InitialSettings {
         InitialSettings {
             own,
             adopted: RefCell::default(),
-            late: RefCell::default(),
         }
     }
 
@@ -78,35 +67,6 @@ impl InitialSettings {
         let stored = meta.get(ADOPTED_KEY).filter(|rows| !rows.is_empty());
         self.adopted
             .replace(stored.and_then(|rows| CatalogChange::from_bytes(&rows).ok()));
-    }
-
-    /// Finds the rows that come late. Call it at a start with cluster settings.
-    ///
-    /// # Errors
-    /// `groups` is among them.
-    pub fn load_late(&self, meta: &MetaStore) -> Result<(), String> {
-        let stored = meta.get(JOINED_EARLY_KEY);
-        let Some(Ok(earlier)) = stored.map(|rows| CatalogChange::from_bytes(&rows)) else {
-            return Ok(());
-        };
-        let mut late = self.own.rows.clone();
-        late.retain(|row| !earlier.rows.contains(row));
-        if late.iter().any(|row| row.table == Table::Partition) {
-            return Err(
-                "groups applies only to a new cluster, but other nodes have joined this one already: start without \
-                 groups, and use RAFT SPLIT"
-                    .into(),
-            );
-        }
-        self.late.replace(Some(late));
-        Ok(())
-    }
-
-    /// Whether `row` sets a setting or user that comes late.
-    pub fn is_late(&self, row: &Row) -> bool {
-        let late = self.late.borrow();
-        let mut late = late.iter().flatten();
-        late.any(|late| (late.table, &late.name) == (row.table, &row.name))
     }
 
     /// The first change of a new cluster's catalog, without the cluster version.
@@ -157,7 +117,7 @@ fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn subject_of(row: &Row) -> String {
+pub(super) fn subject_of(row: &Row) -> String {
     match row.table {
         Table::Users => format!("the user {}", escape::field(&text_of(&row.name))),
         Table::Partition => "groups".into(),
@@ -211,6 +171,13 @@ fn would_alter(catalog: &Catalog, change: CatalogChange) -> bool {
     };
     let mut changed = catalog.clone();
     changed.apply_change(change).is_err() || describe(&changed) != describe(catalog)
+}
+
+fn lacks_settings_error(peer: &NodeAddress) -> String {
+    format!(
+        "{peer} runs alone, without the new nodes' cluster-wide settings, users or groups: restart it with them, or \
+         accept its own with join"
+    )
 }
 
 impl Cluster {
@@ -288,26 +255,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Records that a node is bootstrapping by joining this one, which runs without cluster settings.
-    pub(super) async fn expect_late_settings(&self) -> Result<(), String> {
-        let rows = self.initial_settings.own.to_bytes();
-        let stored = self.meta.put(JOINED_EARLY_KEY, rows).await;
-        stored.map_err(|error| format!("cannot persist the bootstrap's settings: {error}"))
-    }
-
-    /// Makes sure that late rows are not applied again, since clients may change them from now on.
-    pub fn forget_late_settings(&self) {
-        if self.initial_settings.late.take().is_none() {
-            return;
-        }
-        let meta = self.meta.clone();
-        rt::spawn(async move {
-            if let Err(error) = meta.put(JOINED_EARLY_KEY, Vec::new()).await {
-                tracing::warn!("cannot persist the end of the bootstrap: {error}");
-            }
-        });
-    }
-
     /// Those of `peers` that are marked as members, if this node may join them although it was to bootstrap with them.
     pub(super) async fn members_to_join(
         &self,
@@ -340,7 +287,11 @@ impl Cluster {
                 .await?
                 .as_deref()
             {
-                None | Some([HAS_HAD_MEMBERS]) => in_cluster.push(address),
+                None => {
+                    self.check_earlier_node(&address, peers).await?;
+                    in_cluster.push(address);
+                }
+                Some([HAS_HAD_MEMBERS]) => in_cluster.push(address),
                 Some(_) => alone.push(address),
             }
         }
@@ -356,10 +307,7 @@ impl Cluster {
                     .await?
                     .as_deref()
                 {
-                    Some([ALONE_AND_LACKS_ROWS]) => Err(format!(
-                        "{peer} runs alone, without the new nodes' cluster-wide settings, users or groups: restart \
-                         it with them, or accept its own with join"
-                    )),
+                    Some([ALONE_AND_LACKS_ROWS]) => Err(lacks_settings_error(peer)),
                     _ => Ok(alone),
                 }
             }
@@ -367,6 +315,35 @@ impl Cluster {
                 "only {} of {expected} nodes answer",
                 peers.len() + 1
             )),
+        }
+    }
+
+    /// Refuses a node of an earlier release that runs alone, and lacks settings of the new ones among `peers`.
+    async fn check_earlier_node(
+        &self,
+        address: &NodeAddress,
+        peers: &[(Member, bool)],
+    ) -> Result<(), String> {
+        let empty = peers.iter().filter(|(_, is_member)| !is_member);
+        let empty = Vec::from_iter(empty.map(|(peer, _)| peer.clone()));
+        if empty.len() + 1 < peers.len() {
+            return Ok(());
+        }
+        let hello = self.identify(address).await;
+        let hello = hello.ok_or_else(|| format!("{address} does not answer"))?;
+        let node = earlier_release::query(&self.rpc.transport, address, hello.cluster_id).await?;
+        let Some(node) = node.filter(|node| node.is_alone) else {
+            return Ok(());
+        };
+        let mut catalog = Catalog::default();
+        let rows = node.rows(|table| matches!(table, Table::Settings | Table::Users));
+        catalog.apply_change(rows.with_version(version::NEWEST))?;
+        match would_alter(
+            &catalog,
+            merge(&self.collect_initial_settings(&empty).await?)?,
+        ) {
+            true => Err(lacks_settings_error(address)),
+            false => Ok(()),
         }
     }
 

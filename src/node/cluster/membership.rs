@@ -722,14 +722,8 @@ impl Cluster {
             options.is_learner || (is_bootstrapping || options.keeps_role) && known.is_some();
         let is_promoted = !stays_learner || replaces_voter;
         if known.is_none() {
-            if self.standalone.runs_without_cluster_settings() && !options.has_explicit_group {
-                let recorded = self.expect_late_settings().await;
-                recorded.map_err(MembershipChangeError::Invalid)?;
-            }
-            self.standalone
-                .set(None)
-                .await
-                .map_err(MembershipChangeError::Invalid)?;
+            let stopped = self.stop_running_alone().await;
+            stopped.map_err(MembershipChangeError::Invalid)?;
         }
         match (known, predecessor) {
             (None, None) => group.add_learner(node.clone()).await?,

@@ -1,36 +1,29 @@
 //! Keeps a node whose data is that of a standalone node from serving beside the cluster that its settings name.
 //!
-//! A node that has never had another member refuses beside any other cluster. Any other sole member, such as a cluster
-//! that has shrunk to one node or was recovered on one, may have outdated settings. It refuses only beside a *rival*: a
-//! working cluster that does not have it as a member, although that cluster's own settings name it. It counts as a
-//! standalone node from then on.
+//! A node that has never had another member refuses beside any other cluster. Any other sole member refuses only beside
+//! a rival (see `rival`), and counts as a standalone node from then on.
 //!
 //! A refusal is persisted. Otherwise two such nodes that a supervisor restarts would take turns in serving.
-//!
-//! The `IsRival` request has the caller's address, and then those that it has discovered, separated by spaces. The
-//! response is the byte 0 and a boolean.
 
 use std::cell::{OnceCell, RefCell};
 use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::error::Fatal;
 use crate::catalog::standalone::Standalone;
-use crate::raft::{Group, PeerCall, Role};
+use crate::raft::{Group, Role};
 use crate::rt::{self, net};
 
 use super::membership::{BootstrapMode, Cluster, RETRY_INTERVAL};
 use super::membership_rpc::HelloResponse;
-use super::rpc;
 
 /// How long a check waits for the peers, and the time between two checks.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The node's copy of its `standalone` file.
@@ -132,7 +125,13 @@ impl Cluster {
         }
         let (mode, peers) = (&self.standalone.mode, self.named_peers().await);
         if !self.standalone.has_always_been_alone() {
-            return self.check_rivals(&peers).await;
+            let rival = self.find_rival(&peers, is_answering).await;
+            let Some(peer) = rival.filter(|_| self.must_check_peers()) else {
+                return Ok(());
+            };
+            let refused = Standalone::Refused(peer.clone());
+            self.standalone.store(Some(refused)).await?;
+            return Err(self.refusal_message(&peer, "belongs"));
         }
         let probes = peers
             .iter()
@@ -182,67 +181,6 @@ impl Cluster {
             && (self.standalone.has_always_been_alone() || is_sole())
     }
 
-    fn has_other_groups(&self) -> bool {
-        self.rpc.group.id() != 0 || !self.group_map.borrow().is_empty()
-    }
-
-    async fn check_rivals(&self, peers: &[NodeAddress]) -> Result<(), String> {
-        let addresses = [self.address.to_string()].into_iter();
-        let addresses = Vec::from_iter(addresses.chain(self.discovered_addresses())).join(" ");
-        let request = Bytes::from([&[PeerCall::IsRival as u8], addresses.as_bytes()].concat());
-        let ask = |peer| net::with_timeout(PROBE_TIMEOUT, self.call_peer(peer, request.clone()));
-        let responses = join_all(peers.iter().map(ask)).await;
-        let is_rival = |response: Option<Option<Bytes>>| {
-            (response.flatten()).is_some_and(|response| rpc::parse_ok(&response) == Some(&[1]))
-        };
-        let rival = responses.into_iter().position(is_rival);
-        let Some(rival) = rival.filter(|_| self.must_check_peers()) else {
-            return Ok(());
-        };
-        let peer = peers[rival].to_string();
-        let refused = Standalone::Refused(peer.clone());
-        self.standalone.store(Some(refused)).await?;
-        Err(self.refusal_message(&peer, "belongs"))
-    }
-
-    /// Handles [`PeerCall::IsRival`]. A node that has always been alone is no rival, since it gives way itself.
-    pub fn handle_is_rival(&self, request: &[u8]) -> Bytes {
-        let request = String::from_utf8_lossy(request);
-        let mut addresses = request.split(' ');
-        let caller = addresses.next().unwrap_or_default();
-        let names_caller = match &self.standalone.mode {
-            BootstrapMode::Standalone => false,
-            BootstrapMode::StaticPeers(peers, _) | BootstrapMode::Join(peers) => {
-                peers.iter().any(|peer| peer.to_string() == caller)
-            }
-            // A source may list the caller under another name than the one that it announces.
-            BootstrapMode::Discovery(_) => {
-                let own = self.discovered_addresses();
-                own.iter().any(|address| address == caller) || !own.is_empty() && addresses.eq(&own)
-            }
-        };
-        let (group, members) = (&self.rpc.group, self.rpc.group.state().members);
-        let is_working = (group.leader().is_some() || group.is_sole_member())
-            && members.iter().any(|one| one.member.id == self.local.id)
-            && !self.is_removed.get();
-        let has_caller = self.address.to_string() == caller
-            || members.iter().any(|one| one.member.address == caller);
-        let is_rival = names_caller
-            && is_working
-            && !has_caller
-            && !self.has_other_groups()
-            && !self.standalone.has_always_been_alone();
-        [&rpc::ok()[..], &[is_rival.into()]].concat().into()
-    }
-
-    /// In ascending order.
-    fn discovered_addresses(&self) -> Vec<String> {
-        let addresses = self.discovery.iter().flat_map(|source| source.addresses());
-        let mut addresses = Vec::from_iter(addresses.map(|address| address.to_string()));
-        addresses.sort();
-        addresses
-    }
-
     /// Whether `peer` is still among the `named` ones, and does not answer.
     async fn is_silent(&self, peer: &str, named: &[NodeAddress]) -> bool {
         let Some(address) = named.iter().find(|address| address.to_string() == peer) else {
@@ -254,18 +192,21 @@ impl Cluster {
             .is_none()
     }
 
-    async fn named_peers(&self) -> Vec<NodeAddress> {
-        let mut peers = match (&self.standalone.mode, &self.discovery) {
+    /// The addresses in this node's settings, or that it has discovered so far.
+    pub(super) fn named_addresses(&self) -> Vec<NodeAddress> {
+        match (&self.standalone.mode, &self.discovery) {
             (BootstrapMode::StaticPeers(peers, _) | BootstrapMode::Join(peers), _) => peers.clone(),
-            (_, Some(discovery)) => {
-                let started = Instant::now();
-                while discovery.addresses().is_empty() && started.elapsed() < PROBE_TIMEOUT {
-                    rt::sleep(RETRY_INTERVAL).await;
-                }
-                discovery.addresses()
-            }
+            (_, Some(discovery)) => discovery.addresses(),
             _ => Vec::new(),
-        };
+        }
+    }
+
+    async fn named_peers(&self) -> Vec<NodeAddress> {
+        let started = Instant::now();
+        while self.named_addresses().is_empty() && started.elapsed() < PROBE_TIMEOUT {
+            rt::sleep(RETRY_INTERVAL).await;
+        }
+        let mut peers = self.named_addresses();
         peers.retain(|peer| *peer != self.address);
         peers
     }

@@ -11,18 +11,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::address::NodeAddress;
 use crate::base::sync::Mutex;
 use crate::catalog::saved_users::SavedUsers;
-use crate::catalog::{Catalog, CatalogChange, Table};
+use crate::catalog::{Catalog, Table};
 use crate::command::users;
 use crate::data::acl::Users;
 use crate::raft::response::unsupported;
-use crate::raft::{PeerCall, Role, Transport};
+use crate::raft::{PeerCall, Role};
 use crate::rt;
 
 use super::membership::Cluster;
-use super::rpc;
+use super::{earlier_release, rpc};
 
 /// How long a change of the users may take to reach a witness.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,54 +53,34 @@ pub async fn follow(cluster: Weak<Cluster>, copy: SharedClusterUsers) {
         let (transport, cluster_id) = (cluster.rpc.transport.clone(), cluster.cluster_id.get());
         drop(cluster);
         let mut pause = POLL_INTERVAL;
-        let request = request(PeerCall::ClusterUsers, digest);
+        let request = [
+            &[PeerCall::ClusterUsers as u8][..],
+            &u64::to_le_bytes(digest),
+        ]
+        .concat();
         if let Some(leader) = leader
-            && let Ok(mut response) = transport.call(&leader, request).await
+            && let Ok(response) = transport.call(&leader, request.into()).await
         {
-            if response == unsupported() && cluster_id != 0 {
-                response = fetch_from_shared_catalog(&transport, &leader, cluster_id).await;
-                pause = CATALOG_POLL_INTERVAL;
-                if response == unsupported() {
-                    (*copy.lock(), digest) = (ClusterUsers::Withheld, 0);
+            let mut rows = rpc::parse_ok(&response).unwrap_or_default().to_vec();
+            if response == unsupported() {
+                match earlier_release::query(&transport, &leader, cluster_id).await {
+                    Ok(Some(node)) => {
+                        rows = node.rows(|table| table == Table::Users).to_bytes();
+                        pause = CATALOG_POLL_INTERVAL;
+                    }
+                    Ok(None) => (*copy.lock(), digest) = (ClusterUsers::Withheld, 0),
+                    Err(_) => {}
                 }
             }
-            let rows = rpc::parse_ok(&response).filter(|rows| !rows.is_empty());
-            if let Some(Ok(catalog)) = rows.map(Catalog::from_bytes) {
+            if !rows.is_empty()
+                && let Ok(catalog) = Catalog::from_bytes(&rows)
+            {
                 digest = SavedUsers::from_catalog(&catalog, 0).digest();
                 *copy.lock() = ClusterUsers::Known(users(&catalog).clone());
             }
         }
         rt::sleep(pause).await;
     }
-}
-
-fn request(call: PeerCall, argument: u64) -> Bytes {
-    [&[call as u8][..], &argument.to_le_bytes()].concat().into()
-}
-
-/// What a leader of an earlier release would respond to `ClusterUsers`. While it replays its log, its catalog may still
-/// lack a password, so it is first asked whether it is loading.
-async fn fetch_from_shared_catalog(
-    transport: &Transport,
-    leader: &NodeAddress,
-    cluster_id: u64,
-) -> Bytes {
-    let fetch = async {
-        let info = Bytes::from_static(&[PeerCall::NodeInfo as u8]);
-        let info = transport.call(leader, info).await.ok()?;
-        if info == unsupported() {
-            return Some(info);
-        }
-        let fields = std::str::from_utf8(rpc::parse_ok(&info)?).ok()?;
-        fields.lines().find(|line| *line == "loading:0")?;
-        let request = request(PeerCall::SharedCatalog, cluster_id);
-        let response = transport.call(leader, request).await.ok()?;
-        let mut change = CatalogChange::from_bytes(rpc::parse_ok(&response)?).ok()?;
-        change.rows.retain(|row| row.table == Table::Users);
-        Some([&rpc::ok()[..], &change.to_bytes()].concat().into())
-    };
-    let response = fetch.await;
-    response.unwrap_or_else(|| rpc::error("the leader's users are not known"))
 }
 
 impl Cluster {

@@ -191,6 +191,8 @@ pub struct Startup {
     pub serving_since_ms: u64,
     /// The node has started serving, but this core's client front end has not been told yet to accept connections.
     pub must_notify_frontend: bool,
+    /// This core has sent `CatalogCaughtUp`.
+    pub has_reported_catalog: bool,
 }
 
 impl Startup {
@@ -203,6 +205,7 @@ impl Startup {
             is_serving: false,
             serving_since_ms: 0,
             must_notify_frontend: false,
+            has_reported_catalog: false,
         }
     }
 

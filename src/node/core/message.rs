@@ -68,6 +68,8 @@ pub enum Message {
     /// the shards up to the first read index obtained since startup. Sent to a Raft core without a shard, it means that
     /// this core's copy of the catalog is now current.
     CaughtUp,
+    /// From shard 0 to the Raft core: the catalog has every change that was committed before this node started.
+    CatalogCaughtUp,
     /// The node starts serving clients.
     StartServing,
     /// From the Raft core: the new node status.

@@ -96,6 +96,26 @@ impl Engine {
         self.start_serving();
     }
 
+    /// On the core of shard 0: sends [`Message::CatalogCaughtUp`] after the catalog that it refers to.
+    pub(super) fn report_catalog_once_caught_up(&mut self) {
+        let Some(shard) = self.shard.as_ref().filter(|shard| shard.id() == 0) else {
+            return;
+        };
+        let is_due = self.startup.is_serving && !self.startup.has_reported_catalog;
+        if is_due && !self.user_source.is_catching_up(|| shard.backlog() > 0) {
+            self.startup.has_reported_catalog = true;
+            self.poll_catalog();
+            self.outbox
+                .send(self.layout.raft_core, Message::CatalogCaughtUp);
+        }
+    }
+
+    pub(super) fn on_catalog_caught_up(&self) {
+        if let Some(raft) = &self.raft {
+            raft.catalog_proposer.late_settings.on_catalog_caught_up();
+        }
+    }
+
     /// On the core that runs Raft: proposes this node's pending catalog change, if any.
     pub(super) fn propose_catalog_change(&mut self) {
         // A witness (a voter that stores no data) builds its own catalog from its configuration, and must not change

@@ -285,6 +285,7 @@ impl Engine {
             Message::ReplayDelivered => self.startup.is_recovering = true,
             Message::ReplayApplied => self.on_replay_applied(),
             Message::CaughtUp => self.user_source.on_first_read_index(),
+            Message::CatalogCaughtUp => self.on_catalog_caught_up(),
             Message::StartServing => self.startup.start_serving(),
             Message::Status(status) => self.on_status(status),
             Message::Forward(forwards, overdue) => self.queue_forwards(forwards, overdue),

@@ -53,6 +53,7 @@ impl Engine {
     /// Periodic work, about ten times a second.
     pub fn tick(&mut self) {
         crate::rt::allocator::run_periodic_maintenance();
+        self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample();
             raft.tick(self.config.checkpoint_log_bytes());

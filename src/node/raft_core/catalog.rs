@@ -4,7 +4,8 @@
 //! The leader initializes the catalog with the cluster-wide settings and users of the bootstrap's nodes. While the
 //! cluster version is lower than the leader supports, the leader polls the members for their supported versions, and
 //! raises the cluster version once all support a newer one. After initialization, a standalone node applies its
-//! configuration at each start, as Redis does; a cluster member only warns about differences.
+//! configuration at each start, as Redis does; a cluster member only warns about differences, unless they are its
+//! [`LateSettings`].
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, CatalogChange, directory, version, version_of_setting};
 use crate::command::ConfiguredUsers;
 use crate::node::cluster::initial_settings::InitialSettings;
+use crate::node::cluster::late_settings::{self, LateSettings};
 use crate::node::cluster::membership::BootstrapMode;
 use crate::node::order::forward::CallPipelining;
 use crate::node::raft_status::{Proposer, RaftRole};
@@ -39,6 +41,7 @@ pub struct CatalogProposer {
     /// With `reset-default-user`: the configured users, kept until the default user's permissions are restored.
     pending_default_user_reset: RefCell<Option<ConfiguredUsers>>,
     pub initial_settings: Rc<InitialSettings>,
+    pub late_settings: LateSettings,
     /// The log says why the catalog is not initialized yet.
     has_logged_waiting: Cell<bool>,
     /// The number of Raft groups that a new cluster starts with.
@@ -60,15 +63,20 @@ pub struct CatalogProposer {
 impl CatalogProposer {
     /// # Errors
     /// If the configured users are invalid, or the node could not apply a setting of its bootstrap.
-    pub fn new(config: &Config, meta: &MetaStore, is_new: bool) -> Result<CatalogProposer, Fatal> {
+    pub fn new(
+        config: &Config,
+        meta: &Rc<MetaStore>,
+        is_new: bool,
+    ) -> Result<CatalogProposer, Fatal> {
         let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
         let initial_settings = Rc::new(InitialSettings::new(config, &users));
         let (required, setting) = initial_settings.required_version();
         // Any other new node may be about to join a running cluster.
         let has_cluster_settings = BootstrapMode::from_config(config) != BootstrapMode::Standalone;
-        if has_cluster_settings {
-            initial_settings.load_late(meta).map_err(Fatal::Setup)?;
-        }
+        let late_settings = match has_cluster_settings {
+            true => LateSettings::load(&initial_settings, meta).map_err(Fatal::Setup)?,
+            false => LateSettings::default(),
+        };
         if has_cluster_settings || !is_new {
             initial_settings.load_adopted(meta);
         } else if required > config.cluster_version_max() {
@@ -78,6 +86,7 @@ impl CatalogProposer {
         }
         Ok(CatalogProposer {
             initial_settings,
+            late_settings,
             has_logged_waiting: Cell::new(false),
             directory: config.dir().to_path_buf(),
             settings: RefCell::new(config.lines_for_all().to_vec()),
@@ -143,9 +152,9 @@ impl CatalogProposer {
         change
     }
 
-    /// The change that applies the late rows of this node's [`InitialSettings`], if the catalog lacks any.
+    /// The change that applies this node's [`LateSettings`], if the catalog lacks any.
     fn late_change(&self, catalog: &Catalog) -> Option<CatalogChange> {
-        if !self.has_pending_config() || catalog.is_partitioned() {
+        if !self.late_settings.is_pending() || catalog.group_id() != 0 {
             return None;
         }
         let mut settings = self.differing_settings(catalog);
@@ -153,8 +162,7 @@ impl CatalogProposer {
         let mut change = CatalogChange::from_settings(&settings);
         let users = self.change_for_configured_users(catalog);
         change.rows.extend(users.unwrap_or_default().rows);
-        change.rows.retain(|row| self.initial_settings.is_late(row));
-        (!change.rows.is_empty()).then_some(change)
+        self.late_settings.select(change, catalog)
     }
 
     /// Whether the configuration has yet to be applied or discarded.
@@ -210,6 +218,7 @@ impl CatalogProposer {
 
     /// Discards the configured settings and users, and warns about those that differ from the catalog.
     fn discard_config(&self, catalog: &Catalog) {
+        self.late_settings.finish();
         for (name, text) in self.differing_settings(catalog) {
             tracing::warn!(
                 "ignoring \"{name} {text}\" in this node's configuration: the cluster-wide value wins; use \
@@ -336,7 +345,7 @@ impl RaftCore {
             && self.has_reported_script_memory(catalog);
         if is_ready {
             // From now on, clients' changes take precedence over the configuration.
-            self.discard_config(catalog);
+            proposer.discard_config(catalog);
             proposer.pending_default_user_reset.take();
         }
         is_ready
@@ -351,6 +360,7 @@ impl RaftCore {
             .last_proposal_ms
             .get()
             .is_some_and(|at| !has_poll_interval_passed(at));
+        let awaits_catalog = proposer.late_settings.awaits_catalog();
         if !raft_status.is_active_leader() {
             proposer.common_version.take();
             let is_caught_up = catalog.is_initialized() && self.has_caught_up();
@@ -358,12 +368,13 @@ impl RaftCore {
                 return None;
             }
             let late = proposer.late_change(catalog);
-            if late.is_none() && proposer.has_pending_config() {
-                self.discard_config(catalog);
+            if late.is_none() && proposer.has_pending_config() && !awaits_catalog {
+                proposer.discard_config(catalog);
             }
             if is_in_flight {
                 return None;
             }
+            let late = late.inspect(late_settings::log_proposal);
             let change = late.or_else(|| proposer.default_user_reset(catalog));
             if change.is_some() {
                 proposer.last_proposal_ms.set(Some(clock::monotonic_ms()));
@@ -404,21 +415,18 @@ impl RaftCore {
             return None;
         }
         let change = proposer.leader_proposal(catalog, is_standalone, common_version);
-        let change = change.or_else(|| proposer.late_change(catalog));
+        let change = change.or_else(|| {
+            proposer
+                .late_change(catalog)
+                .inspect(late_settings::log_proposal)
+        });
         let change = change.or_else(|| proposer.default_user_reset(catalog));
         match change {
             Some(_) => proposer.last_proposal_ms.set(Some(clock::monotonic_ms())),
-            None if catalog.is_initialized() => self.discard_config(catalog),
+            None if catalog.is_initialized() && !awaits_catalog => proposer.discard_config(catalog),
             None => {}
         }
         change
-    }
-
-    fn discard_config(&self, catalog: &Catalog) {
-        self.catalog_proposer.discard_config(catalog);
-        if let Some(cluster) = &self.cluster {
-            cluster.forget_late_settings();
-        }
     }
 
     /// Whether a follower has applied every entry in its log.

@@ -90,8 +90,8 @@ peer_calls! {
     /// Asks for the cluster's users.
     ClusterUsers = 44,
 
-    // node/cluster/standalone.rs
-    /// Asks whether a node serves in another cluster although its settings name the caller.
+    // node/cluster/rival.rs
+    /// Asks whether a node serves in another cluster that is configured as the caller's.
     IsRival = 45,
 
     // node/cluster/presence.rs

@@ -457,6 +457,104 @@ fn the_last_node_of_a_rollout_applies_its_new_settings_once() {
 }
 
 #[test]
+fn late_settings_undo_no_change_that_was_made_since_the_join() {
+    let mut cluster = Cluster::on_loopback(3, &["--checkpoint-log-size", "1gb"]);
+    let first = cluster.address(0);
+    cluster.start(0, &[]);
+    (1..3).for_each(|node| cluster.start(node, &["--join", &first]));
+    cluster.await_writable_voters(3);
+    cluster.stop(0);
+    // The restarted node gets the changes only after a backlog.
+    let write = format!("SET k {}", "v".repeat(100_000));
+    (0..200).for_each(|_| await_reply(&cluster, 1, &write, "OK"));
+    let mut admin = cluster.connect(1);
+    await_reply(&cluster, 1, "CONFIG SET maxmemory-policy noeviction", "OK");
+    assert_eq!(admin.run("ACL SETUSER default >second"), ok());
+    let line = format!(
+        "--join {first} --requirepass first --user deleted on nopass --maxmemory-policy allkeys-lru \
+         --min-durability high"
+    );
+    cluster.start(0, &Vec::from_iter(line.split(' ')));
+    await_log_line(&cluster, &[0], "ignoring \"maxmemory-policy allkeys-lru\"");
+    await_log_line(&cluster, &[0], "sets, cluster-wide: min-durability\n");
+    await_reply(&cluster, 0, "AUTH second", "OK");
+    assert_eq!(admin.run("AUTH second"), ok());
+    assert_eq!(admin.run("ACL USERS").elements().len(), 1);
+    eventually("the late setting", || {
+        admin.run("CONFIG GET min-durability").elements()[1] == bulk("high")
+    });
+}
+
+#[test]
+fn a_late_password_applies_after_addpeer_and_a_split() {
+    let mut cluster = Cluster::on_loopback(3, &[]);
+    let [first, second, nobody] = [0, 1, 2].map(|node| cluster.address(node));
+    cluster.start(0, &[]);
+    cluster.start(1, &["--join", &nobody]);
+    await_reply(&cluster, 0, &format!("RAFT ADDPEER {second} LEARNER"), "OK");
+    await_reply(&cluster, 0, &format!("RAFT SPLIT {second} SLOT 8192"), "OK");
+    crate::groups::await_groups(&cluster, 2);
+    cluster.stop(0);
+    cluster.start(0, &["--join", &first, "--requirepass", "secret"]);
+    (0..2).for_each(|node| await_reply(&cluster, node, "GET k", "-NOAUTH"));
+}
+
+#[test]
+fn a_first_node_and_one_that_joined_it_do_not_both_serve_after_recoveries() {
+    let mut cluster = Cluster::on_loopback(3, &[]);
+    let first = cluster.address(0);
+    cluster.start(0, &[]);
+    cluster.start(1, &["--join", &first]);
+    cluster.await_writable_voters(2);
+    (0..2).for_each(|node| cluster.kill(node));
+    for node in 0..2 {
+        expect_exit(
+            &cluster.run_to_exit(node, &["--cluster-recover", "--yes"]),
+            0,
+            &[],
+        );
+    }
+    let peers = format!("{first},{}", cluster.address(2));
+    cluster.start(0, &["--cluster-peers", &peers]);
+    await_reply(&cluster, 0, "SET lock 1 NX", "OK");
+    cluster.start(1, &["--join", &first]);
+    cluster.expect_failure(1, FOREIGN_PEER);
+}
+
+#[test]
+fn a_removed_node_that_keeps_running_does_not_stop_the_cluster_at_a_new_address() {
+    let mut cluster = Cluster::on_loopback(2, &[]);
+    let script = cluster.directory(0).with_file_name("discover");
+    let list = |cluster: &Cluster| {
+        let text = format!(
+            "#!/bin/sh\necho {}; echo {}",
+            cluster.address(0),
+            cluster.address(1)
+        );
+        let staged = script.with_extension("new");
+        std::fs::write(&staged, text).unwrap();
+        std::fs::set_permissions(&staged, PermissionsExt::from_mode(0o755)).unwrap();
+        std::fs::rename(staged, &script).unwrap();
+    };
+    list(&cluster);
+    let discover = format!("exec:{}", script.display());
+    let args = ["--discover", &discover, "--expect", "2"];
+    (0..2).for_each(|node| cluster.start(node, &args));
+    cluster.await_writable_voters(2);
+    let removed = cluster.address(1);
+    await_reply(&cluster, 0, &format!("RAFT DEMOTE {removed}"), "OK");
+    cluster.stop(1);
+    await_reply(&cluster, 0, &format!("RAFT REMOVEPEER {removed}"), "OK");
+    cluster.stop(0);
+    cluster.change_port(0);
+    list(&cluster);
+    cluster.start(1, &args);
+    await_log_line(&cluster, &[1], "accepting connections");
+    cluster.start(0, &args);
+    await_reply(&cluster, 0, "SET k v", "OK");
+}
+
+#[test]
 fn of_several_nodes_that_were_each_recovered_only_the_first_serves() {
     let mut cluster = Cluster::start_three_nodes(&[]);
     await_reply(&cluster, 0, "SET k v", "OK");

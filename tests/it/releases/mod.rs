@@ -1,6 +1,7 @@
 //! Backward compatibility with every earlier release: the current build loads the data that the release wrote, and
 //! programs written for the release keep working.
 
+mod access;
 mod archives;
 mod binary;
 mod cluster;
@@ -12,7 +13,6 @@ mod partitioned;
 mod paths;
 mod rolling;
 mod surface;
-mod witness;
 
 pub use binary::release_binary;
 

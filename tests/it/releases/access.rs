@@ -1,4 +1,6 @@
-//! An upgraded witness under the leader of an earlier release.
+//! Passwords hold while upgraded nodes work with those of an earlier release.
+
+use std::time::{Duration, Instant};
 
 use super::release_binary;
 use crate::groups::await_reply;
@@ -18,7 +20,7 @@ fn start_mixed_cluster(release: &str) -> Cluster {
 #[test]
 #[ignore = "long: builds release 826ef0a"]
 fn a_witness_checks_the_users_of_a_leader_of_826ef0a() {
-    let cluster = start_mixed_cluster("826ef0a");
+    let mut cluster = start_mixed_cluster("826ef0a");
     await_reply(&cluster, 2, "PUBLISH c m", ":0");
     await_reply(&cluster, 0, "CONFIG SET requirepass secret", "OK");
     await_reply(&cluster, 2, "PUBLISH c m", "-NOPERM");
@@ -28,6 +30,17 @@ fn a_witness_checks_the_users_of_a_leader_of_826ef0a() {
     assert_eq!(connection.run("AUTH admin pw"), ok());
     let promote = format!("RAFT PROMOTE {}", cluster.address(1));
     eventually(&promote, || connection.run(&promote) == ok());
+    // A restarted leader has no users until it has replayed its log.
+    cluster.set_program(release_binary("826ef0a"));
+    for _ in 0..3 {
+        (0..2).for_each(|node| cluster.kill(node));
+        (0..2).for_each(|node| cluster.start(node, &[]));
+        let mut unauthenticated = cluster.connect(2);
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(3) {
+            assert!(unauthenticated.run("PUBLISH c m").is_error("NOPERM"));
+        }
+    }
 }
 
 #[test]
@@ -36,4 +49,20 @@ fn a_witness_refuses_cluster_commands_under_a_leader_of_d9f6588() {
     let cluster = start_mixed_cluster("d9f6588");
     let line = format!("RAFT REMOVEPEER {}", cluster.address(1));
     await_reply(&cluster, 2, &line, "-NOPERM this witness cannot check");
+}
+
+#[test]
+#[ignore = "long: builds release 826ef0a"]
+fn a_new_node_waits_until_a_lone_one_of_826ef0a_has_its_password() {
+    let mut cluster = Cluster::on_loopback(2, &[]);
+    let peers = cluster.peers(2);
+    cluster.set_program(release_binary("826ef0a"));
+    cluster.start(0, &[]);
+    cluster.set_program(program().into());
+    cluster.start(1, &["--cluster-peers", &peers, "--requirepass", "secret"]);
+    eventually("the reason", || {
+        cluster.output(1).contains("runs alone, without")
+    });
+    await_reply(&cluster, 0, "CONFIG SET requirepass secret", "OK");
+    eventually("the join", || cluster.output(0).contains("joined as a"));
 }
