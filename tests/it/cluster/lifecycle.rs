@@ -359,6 +359,6 @@ fn raft_addpeer_adds_nodes_that_are_waiting_to_join() {
     });
     assert_eq!(connection.run("SET a 1"), ok());
     for node in 0..3 {
-        assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
+        assert_eq!(cluster.run_once_loaded(node, "GET a"), bulk("1"));
     }
 }

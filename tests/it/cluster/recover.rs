@@ -135,7 +135,7 @@ fn a_removed_node_can_rejoin() {
         });
         assert_eq!(connection.run(&format!("RAFT ADDPEER {address}")), ok());
         cluster.poll_until_some("the node to be a voter", |cluster| votes(cluster, &id));
-        assert_eq!(cluster.connect(node).run("GET a"), bulk("1"));
+        assert_eq!(cluster.run_once_loaded(node, "GET a"), bulk("1"));
         cluster.expect_equal_digests();
     }
     assert_eq!(connection.run(&format!("RAFT REMOVEPEER {address}")), ok());

@@ -525,6 +525,13 @@ impl Cluster {
         });
     }
 
+    /// The first reply that is not `LOADING`, which a node that has long been without a leader gives without waiting.
+    pub fn run_once_loaded(&self, node: usize, line: &str) -> Value {
+        self.poll_until_some(line, |cluster| {
+            Some(cluster.connect(node).run(line)).filter(|reply| !reply.is_error("LOADING"))
+        })
+    }
+
     /// Waits until every node knows the cluster id, which a removed node needs to rejoin.
     pub fn await_cluster_id(&self) {
         self.poll_until_some("every node to know the cluster id", |cluster| {

@@ -32,8 +32,12 @@ enum StopMode {
 /// Creates a data directory in which keys `0..count` were set one by one. If `saved` is not 0, a checkpoint was taken
 /// after the first `saved` keys.
 fn populated_directory(saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
+    populate(&ARGS, saved, count, mode)
+}
+
+fn populate(args: &[&str], saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut node = Node::start(directory.path(), &ARGS);
+    let mut node = Node::start(directory.path(), args);
     let mut connection = node.connect();
     for number in 0..count {
         if number == saved && saved > 0 {
@@ -126,7 +130,9 @@ fn a_truncated_log_tail_is_recovered_with_a_notice() {
 
 #[test]
 fn a_torn_last_write_is_truncated() {
-    let original = populated_directory(0, 50, StopMode::Kill);
+    // From cluster version 4 on, a single node logs digests, and one could follow the last write.
+    let args = [&ARGS[..], &["--cluster-version-max", "3"]].concat();
+    let original = populate(&args, 0, 50, StopMode::Kill);
     let path = first_segment_path(original.path());
     flip_bit(&path, value_offset(&path, 49));
     let (count, output) = recover_and_check_keys(original.path());
