@@ -83,13 +83,15 @@ async function delays() {
     return Date.now();
   });
   const asked = Date.now();
-  const late = await queue.add('late', {}, { delay: 1200 });
+  const late = await queue.add('late', {}, { delay: PATIENCE_MS });
   const early = await queue.add('early', {}, { delay: 200 });
-  const removed = await queue.add('removed', {}, { delay: 5000 });
+  const removed = await queue.add('removed', {}, { delay: PATIENCE_MS });
   assert.equal(await removed.getState(), 'delayed');
   await removed.remove();
   assert.ok((await result(early)) >= asked + 200);
-  assert.ok((await result(late)) >= asked + 1200);
+  const changed = Date.now();
+  await late.changeDelay(1000);
+  assert.ok((await result(late)) >= changed + 1000);
   assert.deepEqual(ran, ['early', 'late']);
 }
 
