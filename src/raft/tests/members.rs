@@ -256,6 +256,8 @@ fn removing_the_leader_transfers_leadership_first() {
         assert_ne!(leader, old.id);
         assert_eq!(address, member(leader).address);
         let new = cluster.wait_for_leader(|id| id == leader).await;
+        // A new leader refuses changes until a quorum has acknowledged it.
+        wait_until(|| new.group.has_quorum().then_some(())).await;
         // Delay the messages to the old leader, so that it receives the membership change long after the other nodes.
         let delay = LEASE / 8;
         let slow = LinkFaults {
