@@ -1,6 +1,7 @@
 //! Other nodes can join a node that still runs without cluster settings, as in a rollout that reaches it last. Its part
 //! of the bootstrap then comes *late*: at its first start with such settings, it applies the cluster-wide settings and
-//! users that are new in its configuration. They never undo what a client has changed since the join.
+//! users that are new in its configuration. They do not undo what a client has changed since the join, except in a
+//! default user that needs no password.
 
 use std::cell::RefCell;
 use std::rc::Rc;
