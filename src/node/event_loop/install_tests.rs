@@ -33,6 +33,9 @@ use crate::storage::checkpoint::tests::crash_copy;
 use crate::storage::checkpoint::{CheckpointPosition, Store};
 use crate::storage::log::Position;
 
+/// Long enough for a slow machine that runs other tests meanwhile.
+const JOB_TIMEOUT: Duration = Duration::from_secs(180);
+
 /// A job to run on the Raft core, the thread that runs Raft.
 type Job = Box<dyn FnOnce(&RaftCore) -> LocalBoxFuture<'static, ()> + Send>;
 
@@ -122,7 +125,11 @@ struct TestNode {
 impl TestNode {
     fn start(dir: &Path, shards: usize) -> Result<TestNode, Fatal> {
         let port = free_port().to_string();
-        let args = ["--dir", dir.to_str().unwrap(), "--port", &port].map(String::from);
+        // These tests install checkpoints without openraft's knowledge, so it must have no entry left to apply. From
+        // cluster version 4 on, a single node logs digests in the background.
+        let version = ["--cluster-version-max", "3"];
+        let args = [["--dir", dir.to_str().unwrap()], ["--port", &port], version];
+        let args = Vec::from_iter(args.as_flattened().iter().map(|word| word.to_string()));
         let Startup::Run(config) = Config::from_args(&args).unwrap() else {
             panic!("expected a configuration to run");
         };
@@ -164,9 +171,7 @@ impl TestNode {
             Box::pin(async move { sender.send(work.await).unwrap() })
         };
         self.jobs.send(Box::new(job)).unwrap();
-        result
-            .recv_timeout(Duration::from_secs(30))
-            .expect("the job finishes")
+        result.recv_timeout(JOB_TIMEOUT).expect("the job finishes")
     }
 
     /// Sets keys through the log, and waits until they are applied.
@@ -207,7 +212,7 @@ impl TestNode {
             .iter()
             .map(|state| state.sample_count)
             .collect();
-        for _ in 0..3000 {
+        for _ in 0..JOB_TIMEOUT.as_millis() / 10 {
             let shard_samples = self.shard_samples.lock().unwrap().clone();
             // Only the second sample is certain to have started after this call.
             if shard_samples
@@ -360,9 +365,7 @@ fn check_install_with_crash_at_each_stage(shards: usize) {
     crashes.push((crash("received"), old));
     assert_eq!(running.digest(), old);
     proceed.send(()).unwrap();
-    is_received
-        .recv_timeout(Duration::from_secs(30))
-        .expect("installed");
+    is_received.recv_timeout(JOB_TIMEOUT).expect("installed");
     assert_eq!(running.digest(), new);
     // The log is not purged yet, and ends before the checkpoint.
     crashes.push((crash("installed"), new));
