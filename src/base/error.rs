@@ -4,6 +4,7 @@
 //! A command error (`WRONGTYPE ..`) is none of these: it is the deterministic result of applying the command, and is
 //! returned as a reply.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -54,58 +55,138 @@ pub enum Unavailable {
     Witness,
     /// The node's data differs from the majority's, so it does not serve it. Nothing was done.
     Diverged,
+    /// A reason that no caller needs to tell apart from others, or one that another node has reported.
+    Other {
+        code: ErrorCode,
+        message: Cow<'static, str>,
+        had_no_effect: bool,
+    },
 }
 
+/// The first word of an [`Unavailable`] error reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorCode {
+    Busy,
+    ClusterDown,
+    Loading,
+    Misconf,
+    Moved,
+    NoReplicas,
+    Shutdown,
+    TryAgain,
+    Uncertain,
+}
+
+const ERROR_CODES: [(ErrorCode, &str); 9] = [
+    (ErrorCode::Busy, "BUSY"),
+    (ErrorCode::ClusterDown, "CLUSTERDOWN"),
+    (ErrorCode::Loading, "LOADING"),
+    (ErrorCode::Misconf, "MISCONF"),
+    (ErrorCode::Moved, "MOVED"),
+    (ErrorCode::NoReplicas, "NOREPLICAS"),
+    (ErrorCode::Shutdown, "SHUTDOWN"),
+    (ErrorCode::TryAgain, "TRYAGAIN"),
+    (ErrorCode::Uncertain, "UNCERTAIN"),
+];
+
+impl ErrorCode {
+    /// Splits an error's text into its code and its message. The code does not tell whether a command has run, because a
+    /// script can return any text.
+    pub fn split(text: &str) -> Option<(ErrorCode, &str)> {
+        let (word, message) = text.split_once(' ')?;
+        let (code, _) = ERROR_CODES.iter().find(|(_, name)| *name == word)?;
+        Some((*code, message))
+    }
+
+    /// An error with this code. Only [`ErrorCode::Uncertain`] leaves open whether the command has run.
+    pub fn with(self, message: impl Into<Cow<'static, str>>) -> Unavailable {
+        Unavailable::Other {
+            code: self,
+            message: message.into(),
+            had_no_effect: self != ErrorCode::Uncertain,
+        }
+    }
+}
+
+impl fmt::Display for ErrorCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(ERROR_CODES[*self as usize].1)
+    }
+}
+
+/// How the message of [`Unavailable::Poisoned`] starts.
+pub const POISONED_MESSAGE: &str = "the log cannot be written";
+
 impl Unavailable {
+    /// Redirects the client to the node at `address`.
+    pub fn moved(slot: u16, address: impl fmt::Display) -> Unavailable {
+        ErrorCode::Moved.with(format!("{slot} {address}"))
+    }
+
     /// Whether the request certainly had no effect, so that it can be retried later or on another node.
     pub fn had_no_effect(&self) -> bool {
-        !matches!(self, Unavailable::Uncertain | Unavailable::Poisoned(_))
+        match self {
+            Unavailable::Uncertain | Unavailable::Poisoned(_) => false,
+            Unavailable::Other { had_no_effect, .. } => *had_no_effect,
+            _ => true,
+        }
+    }
+
+    /// Whether the cause is the lack of a leader or a quorum. A refusal about "this node", such as a witness's, is
+    /// not: waiting does not end it.
+    pub fn is_for_lack_of_quorum(&self) -> bool {
+        self.code() == ErrorCode::ClusterDown
+            && self.had_no_effect()
+            && !self.message().starts_with("this node")
+    }
+
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Unavailable::NoLeader
+            | Unavailable::VotesWithheld
+            | Unavailable::NotLeader { .. }
+            | Unavailable::Witness
+            | Unavailable::Diverged => ErrorCode::ClusterDown,
+            Unavailable::Busy(_) => ErrorCode::Busy,
+            Unavailable::NoReplicas => ErrorCode::NoReplicas,
+            Unavailable::Stopping => ErrorCode::Shutdown,
+            Unavailable::Uncertain => ErrorCode::Uncertain,
+            Unavailable::Poisoned(_) | Unavailable::DiskFull(_) => ErrorCode::Misconf,
+            Unavailable::Loading => ErrorCode::Loading,
+            Unavailable::Other { code, .. } => *code,
+        }
+    }
+
+    /// The text of the error reply, without its code.
+    pub fn message(&self) -> Cow<'static, str> {
+        match self {
+            Unavailable::NoLeader => "no leader is known".into(),
+            Unavailable::VotesWithheld => format!("no leader is known: {WITHHELD_VOTE_MESSAGE}").into(),
+            Unavailable::NotLeader { leader, address } => {
+                format!("not the leader: the leader is node {leader} at {address}").into()
+            }
+            Unavailable::Busy(what) => (*what).into(),
+            Unavailable::NoReplicas => {
+                "a voter is unreachable and durability 'all' requires every voter; nothing was written".into()
+            }
+            Unavailable::Stopping => "the node is stopping".into(),
+            Unavailable::DiskFull(reason) => {
+                format!("disk full on this node; it resumes when space is available: {reason}").into()
+            }
+            Unavailable::Loading => "Redis is loading the dataset in memory".into(),
+            Unavailable::Witness => "this node is a witness and stores no data".into(),
+            Unavailable::Diverged => DIVERGED_MESSAGE.into(),
+            Unavailable::Uncertain => "the write may or may not have been applied".into(),
+            Unavailable::Poisoned(reason) => format!("{POISONED_MESSAGE}, writes are refused: {reason}").into(),
+            Unavailable::Other { message, .. } => message.clone(),
+        }
     }
 }
 
 impl fmt::Display for Unavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Unavailable::NoLeader => f.write_str("CLUSTERDOWN no leader is known"),
-            Unavailable::VotesWithheld => write!(f, "{}: {WITHHELD_VOTE_MESSAGE}", Unavailable::NoLeader),
-            Unavailable::NotLeader { leader, address } => {
-                write!(
-                    f,
-                    "CLUSTERDOWN not the leader: the leader is node {leader} at {address}"
-                )
-            }
-            Unavailable::Busy(what) => write!(f, "BUSY {what}"),
-            Unavailable::NoReplicas => f.write_str(
-                "NOREPLICAS a voter is unreachable and durability 'all' requires every voter; nothing was written",
-            ),
-            Unavailable::Stopping => f.write_str("SHUTDOWN the node is stopping"),
-            Unavailable::DiskFull(reason) => write!(
-                f,
-                "MISCONF disk full on this node; it resumes when space is available: {reason}"
-            ),
-            Unavailable::Loading => f.write_str("LOADING Redis is loading the dataset in memory"),
-            Unavailable::Witness => {
-                f.write_str("CLUSTERDOWN this node is a witness and stores no data")
-            }
-            Unavailable::Diverged => write!(f, "CLUSTERDOWN {DIVERGED_MESSAGE}"),
-            Unavailable::Uncertain => {
-                f.write_str("UNCERTAIN the write may or may not have been applied")
-            }
-            Unavailable::Poisoned(reason) => {
-                write!(
-                    f,
-                    "MISCONF the log cannot be written, writes are refused: {reason}"
-                )
-            }
-        }
+        write!(f, "{} {}", self.code(), self.message())
     }
-}
-
-/// If `text` refuses a command for lack of a leader or a quorum, returns it without its code. The refusals about "this
-/// node", such as a witness's, are excluded: waiting does not end them.
-pub fn no_quorum_message(text: &str) -> Option<&str> {
-    let message = text.strip_prefix("CLUSTERDOWN ")?;
-    (!message.starts_with("this node")).then_some(message)
 }
 
 /// An error that prevents a node from starting or stops it. Its message says how to fix the problem.

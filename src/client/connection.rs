@@ -13,6 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::base::config::{Config, Name};
+use crate::base::error::Unavailable;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX};
 use crate::base::metrics::{
     BackupInfo, Counters, RequestSample, count_error_reply, count_if_error,
@@ -21,7 +22,7 @@ use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::data::acl::User;
 use crate::net::resp::{
-    Args, Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int,
+    Args, Failure, Protocol, Reply, encode, encode_bulk, encode_unavailable, is_tagged, parse_int,
 };
 use crate::psync;
 use crate::shard::{Caller, DEMOTED_TO_REPLICA_ERROR};
@@ -112,6 +113,8 @@ pub struct Client {
     /// `supports_zero_copy`.
     pub zero_copy_values: ZeroCopyValues,
     pub supports_zero_copy: bool,
+    /// Errors in `out` keep the tag that says whether their command has run (see [`Failure`]). Set for in-process calls.
+    pub keeps_error_tags: bool,
     /// The sequence number of the batch that carried the client's last write, or 0.
     pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
@@ -216,6 +219,10 @@ impl Client {
         if let Reply::Error(error) = reply {
             count_error_reply(&error.0);
         }
+        debug_assert!(
+            self.keeps_error_tags || !matches!(reply, Reply::Raw(bytes) if is_tagged(bytes)),
+            "a tag would reach a socket"
+        );
         if self.is_muted() {
             return;
         }
@@ -266,8 +273,23 @@ impl Client {
     }
 
     /// Queues an error reply.
-    pub fn reply_error(&mut self, error: Error) {
-        self.reply(&Reply::Error(error));
+    pub fn reply_error(&mut self, error: impl Into<Failure>) {
+        match error.into() {
+            Failure::Command(error) => self.reply(&Reply::Error(error)),
+            Failure::Unavailable(reason) => {
+                let bytes = self.encode_unavailable(&reason);
+                self.reply(&Reply::Raw(bytes.into()));
+            }
+        }
+    }
+
+    /// Encodes an error for this client, and counts it.
+    #[cold]
+    fn encode_unavailable(&self, reason: &Unavailable) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut write = |out: &mut Vec<u8>| encode_unavailable(reason, out);
+        write_reply(&mut write, &mut bytes, self.keeps_error_tags);
+        bytes
     }
 
     /// Writes a push message between two replies, regardless of `CLIENT REPLY`. `message` is encoded in RESP2.
@@ -377,19 +399,15 @@ impl Client {
 
     /// Lets the reply in slot `seq` be sent, or replaces it with `error`. Does nothing unless the slot is held back by
     /// [`Client::reserve_reply_held_for_all_voters`].
-    pub fn release_held_reply(&mut self, seq: u32, error: Option<&Error>) {
+    pub fn release_held_reply(&mut self, seq: u32, error: Option<&Unavailable>) {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
         let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) else {
             return;
         };
-        let error: Option<Box<[u8]>> = error.map(|error| {
-            count_error_reply(&error.0);
-            let mut bytes = Vec::new();
-            encode_error(error, &mut bytes);
-            bytes.into()
-        });
+        let ready = ready.take();
+        let error: Option<Box<[u8]>> = error.map(|error| self.encode_unavailable(error).into());
         let is_for_exec = self.session.awaits_key_commands_reply();
-        self.reply_slots[index] = match (ready.take(), error) {
+        self.reply_slots[index] = match (ready, error) {
             (reply, error) if is_for_exec && reply.is_some() => {
                 let reply = reply.unwrap_or_default();
                 self.held_bytes -= reply.len();
@@ -534,26 +552,33 @@ impl Client {
     #[inline]
     fn fill_slot(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let index = seq.wrapping_sub(self.oldest_seq) as usize;
+        let keeps_tags = self.keeps_error_tags;
         if index > 0 {
             let mut bytes = Vec::new();
             if let Some(ReplySlot::HeldUntilRelease(ready)) = self.reply_slots.get_mut(index) {
-                write_reply(write, &mut bytes);
+                write_reply(write, &mut bytes, keeps_tags);
                 self.held_bytes += bytes.len();
                 *ready = Some(bytes.into());
             } else if let Some(awaited) = self.reply_slots.get_mut(index) {
                 let awaited = std::mem::replace(awaited, ReplySlot::Muted);
                 self.watch_queries_in_flight -=
                     matches!(awaited, ReplySlot::WatchVersion { .. }) as u32;
-                process_arrived_reply(&mut self.session, awaited, write, &mut self.scratch);
+                process_arrived_reply(
+                    &mut self.session,
+                    awaited,
+                    write,
+                    &mut self.scratch,
+                    keeps_tags,
+                );
                 self.reply_slots[index] = self.take_scratch_as_reply_slot();
             }
             return;
         }
         match self.reply_slots.pop_front() {
-            Some(ReplySlot::Pending) => write_reply(write, &mut self.out),
+            Some(ReplySlot::Pending) => write_reply(write, &mut self.out, keeps_tags),
             Some(ReplySlot::HeldUntilRelease(_)) => {
                 let mut bytes = Vec::new();
-                write_reply(write, &mut bytes);
+                write_reply(write, &mut bytes, keeps_tags);
                 self.held_bytes += bytes.len();
                 let ready = ReplySlot::HeldUntilRelease(Some(bytes.into()));
                 return self.reply_slots.push_front(ready);
@@ -561,7 +586,7 @@ impl Client {
             Some(rare) => {
                 self.watch_queries_in_flight -=
                     matches!(rare, ReplySlot::WatchVersion { .. }) as u32;
-                process_arrived_reply(&mut self.session, rare, write, &mut self.out);
+                process_arrived_reply(&mut self.session, rare, write, &mut self.out, keeps_tags);
             }
             None => {}
         }
@@ -821,10 +846,19 @@ impl Client {
 
 /// Appends the reply that `write` encodes to `out`, and counts it if it is an error.
 #[inline]
-fn write_reply(write: &mut dyn FnMut(&mut Vec<u8>), out: &mut Vec<u8>) {
+fn write_reply(write: &mut dyn FnMut(&mut Vec<u8>), out: &mut Vec<u8>, keeps_tags: bool) {
     let before = out.len();
     write(out);
-    count_if_error(&out[before..]);
+    let reply = &mut out[before..];
+    if is_tagged(reply) {
+        let tag = std::mem::replace(&mut reply[0], b'-');
+        count_if_error(reply);
+        if keeps_tags {
+            reply[0] = tag;
+        }
+    } else {
+        count_if_error(reply);
+    }
 }
 
 /// Processes an arrived reply according to the [`ReplySlot`] that was reserved for it, and appends any output to `out`.
@@ -833,12 +867,13 @@ fn process_arrived_reply(
     awaited: ReplySlot,
     write: &mut dyn FnMut(&mut Vec<u8>),
     out: &mut Vec<u8>,
+    keeps_tags: bool,
 ) {
     match awaited {
-        ReplySlot::Pending => write_reply(write, out),
+        ReplySlot::Pending => write_reply(write, out, keeps_tags),
         ReplySlot::PendingForExec => {
             let mut reply = Vec::new();
-            write_reply(write, &mut reply);
+            write_reply(write, &mut reply, keeps_tags);
             session.set_key_commands_reply(reply);
         }
         ReplySlot::Failed(error) if session.awaits_key_commands_reply() => {
@@ -867,8 +902,7 @@ fn process_arrived_reply(
                 watched.version = u64::MAX;
                 session.watched_keys.push(watched);
                 if last {
-                    count_if_error(&version);
-                    out.extend_from_slice(&version);
+                    write_reply(&mut |out| out.extend_from_slice(&version), out, keeps_tags);
                 }
             }
         }

@@ -70,7 +70,7 @@ fn watch_after_client_reply_skip_gets_no_reply() {
 #[test]
 fn a_reply_held_for_all_voters_is_sent_only_once_it_has_arrived_and_is_released() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
-    let error = Error::from_static("ERR no");
+    let error = Unavailable::Busy("no");
     // All combinations of: the reply arrives before its release, an older reply is pending, an error replaces it.
     for case in 0..8 {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
@@ -94,7 +94,7 @@ fn a_reply_held_for_all_voters_is_sent_only_once_it_has_arrived_and_is_released(
             client.complete(before, true, &mut int(0));
             expected += ":0\r\n";
         }
-        expected += if failed { "-ERR no\r\n" } else { ":1\r\n" };
+        expected += if failed { "-BUSY no\r\n" } else { ":1\r\n" };
         assert_eq!(String::from_utf8_lossy(&client.out), expected + ":9\r\n");
         assert!(client.is_idle() && !client.has_ordered_request_in_flight());
         client.release_held_reply(held, Some(&error));
@@ -110,5 +110,29 @@ fn a_queued_invalidation_does_not_count_as_a_later_request() {
             assert_eq!(client.seq_after_last_request(), seq + 1);
             client.push_after_replies(b"*0\r\n", false);
         }
+    }
+}
+
+#[test]
+fn only_an_in_process_client_keeps_the_tag_of_a_refusal() {
+    let refusal = Unavailable::Busy("now");
+    for (keeps_error_tags, expected) in [(false, "-BUSY now\r\n"), (true, "RBUSY now\r\n")] {
+        let mut client = Client {
+            keeps_error_tags,
+            ..Client::default()
+        };
+        client.reply_error(refusal.clone());
+        let seqs = [0, 1].map(|_| client.reserve_ordered_reply());
+        client.reply_error(refusal.clone());
+        let watched = WatchedKey {
+            db: 0,
+            version: 0,
+            key: Vec::new(),
+        };
+        let watch = client.reserve_watch_version(watched, true);
+        for seq in [seqs[1], seqs[0], watch] {
+            client.complete(seq, true, &mut |out| encode_unavailable(&refusal, out));
+        }
+        assert_eq!(String::from_utf8_lossy(&client.out), expected.repeat(5));
     }
 }

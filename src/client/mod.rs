@@ -24,7 +24,8 @@ pub use blocking::WaitHandle;
 pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
 pub use filter::ClientFilter;
 pub use request::{
-    CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, reply_now,
+    CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, fail_now,
+    reply_now,
 };
 pub use script_attempt::{ProvisionalScript, RerunQueue};
 pub use source_link::{

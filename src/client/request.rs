@@ -3,7 +3,7 @@
 use crate::catalog::{Catalog, version};
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Renames, Spec, by_id, custom, may_run_scripts, mutation};
-use crate::net::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Failure, Reply};
 use crate::shard::Caller;
 
 use super::Client;
@@ -60,6 +60,12 @@ impl Client {
 /// Queues a reply that is already available, and continues with the next request.
 pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
     client.reply(&reply.unwrap_or_else(Reply::Error));
+    Flow::Continue
+}
+
+/// Queues an error reply, and continues with the next request.
+pub fn fail_now(client: &mut Client, error: impl Into<Failure>) -> Flow {
+    client.reply_error(error);
     Flow::Continue
 }
 

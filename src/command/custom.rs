@@ -19,8 +19,10 @@ use crate::net::resp::{Args, Error, Protocol, Reply};
 use super::context::{Context, Rng};
 use super::families::keys::{RESTORE_IDS, write_restore_mutation};
 use super::mutation;
+use super::once::ONCE_ID;
 use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
+use super::table::SCRIPT_CALL_IDS;
 use super::table::{self, FAMILIES};
 
 /// Ids of the placeholders that carry a custom write and a custom read in the log.
@@ -164,6 +166,14 @@ pub fn encode_command(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<
             encode_custom_command(out, COMMANDS[usize::from(index)].spec, slot, db, args)
         }
     }
+}
+
+/// Whether the error of the command `id` can come from a script or an application, and so have any text.
+pub fn may_return_any_error(id: u16) -> bool {
+    matches!(
+        id,
+        WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID | ONCE_ID | FIRST_ID..
+    ) || SCRIPT_CALL_IDS.contains(&id)
 }
 
 /// Resolves a placeholder from the log to its custom command and arguments. Other commands are returned unchanged.

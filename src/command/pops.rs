@@ -17,12 +17,14 @@
 
 use std::ops::RangeInclusive;
 
+use crate::base::error::ErrorCode;
 use crate::base::limits::POP_RETURN_BYTES_MAX;
 use crate::base::slot::{SlotRange, slot_of};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
 use crate::data::keyspace::UnconfirmedPops;
 use crate::data::value::chunk::{CancelledPop, PopInfo, PopRecord, PopSource};
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, Token, encode, parse_int};
 
 use super::context::Context;
@@ -42,7 +44,9 @@ pub const CONFIRM_ID: u16 = 148;
 pub const REDELIVER_ID: u16 = 149;
 
 /// The reply to a pop that reaches the log after its `__return`.
-pub const CANCELLED_ERROR: Error = Error::from_static("TRYAGAIN the pop was cancelled");
+pub fn cancelled_reply() -> Reply<'static> {
+    Failure::from(ErrorCode::TryAgain.with("the pop was cancelled")).into_reply()
+}
 
 /// Makes the sender repeat the command in the groups that serve the slots now.
 const SLOTS_MOVED_ERROR: Error =

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::base::clock;
+use crate::base::error::Unavailable;
 use crate::base::limits::{SCRIPT_REFUSAL_MS, SCRIPT_TIMEOUT_SUSPENSION_MS};
 use crate::base::sync::Mutex;
 use crate::command::LongScript;
-use crate::net::resp::Error;
+use crate::net::resp::{Error, Failure};
 
 /// The outcome of `SCRIPT KILL` or `FUNCTION KILL` on one node, from the least relevant to the most. The discriminants
 /// are sent between nodes.
@@ -30,29 +31,26 @@ impl KillOutcome {
     }
 
     /// The reply to the command that kills a function, or a script.
-    pub fn into_result(self, is_function: bool) -> Result<(), Error> {
-        Err(match self {
+    pub fn into_result(self, is_function: bool) -> Result<(), Failure> {
+        let text = match self {
             KillOutcome::Killed => return Ok(()),
-            KillOutcome::NotBusy => {
-                Error::from_static("NOTBUSY No scripts in execution right now.")
-            }
-            KillOutcome::OtherKind => busy_error(!is_function),
-            KillOutcome::Unkillable => Error::from_static(
+            KillOutcome::OtherKind => return Err(busy_error(!is_function).into()),
+            KillOutcome::NotBusy => "NOTBUSY No scripts in execution right now.",
+            KillOutcome::Unkillable => {
                 "UNKILLABLE the script has written, or may write as part of a pipeline, transaction or second run; \
-                 it ends at script-max-work at the latest",
-            ),
-        })
+                 it ends at script-max-work at the latest"
+            }
+        };
+        Err(Error::from_static(text).into())
     }
 }
 
-pub fn busy_error(is_function: bool) -> Error {
-    Error::from_static(match is_function {
+pub fn busy_error(is_function: bool) -> Unavailable {
+    Unavailable::Busy(match is_function {
         true => {
-            "BUSY a function has run for longer than busy-reply-threshold; wait, or try FUNCTION KILL"
+            "a function has run for longer than busy-reply-threshold; wait, or try FUNCTION KILL"
         }
-        false => {
-            "BUSY a script has run for longer than busy-reply-threshold; wait, or try SCRIPT KILL"
-        }
+        false => "a script has run for longer than busy-reply-threshold; wait, or try SCRIPT KILL",
     })
 }
 
@@ -183,7 +181,7 @@ impl ScriptWatch {
     }
 
     /// `-BUSY`, if a script on this node is overdue.
-    pub fn busy_error(&self) -> Option<Error> {
+    pub fn busy_error(&self) -> Option<Unavailable> {
         let state = self.0.is_busy.load(Relaxed).then(|| self.0.state.lock())?;
         state
             .overdue()

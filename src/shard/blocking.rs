@@ -13,6 +13,7 @@ use crate::base::metrics::Timing;
 use crate::command::{Context, Group, Rng, Route, mutation, read_only_error};
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Stream;
+use crate::net::resp::encode_unavailable;
 use crate::net::resp::{Args, Reply, encode_error};
 
 use super::delivery::{Caller, CommandId, REMOTE_ORIGIN_CORE, WaiterId};
@@ -138,7 +139,7 @@ impl Shard {
             return self.end_wait_without_retry(
                 id,
                 command,
-                UnblockReason::Failed(DEMOTED_TO_REPLICA_ERROR),
+                UnblockReason::Failed(DEMOTED_TO_REPLICA_ERROR.into()),
                 host,
             );
         }
@@ -342,7 +343,7 @@ impl Shard {
         let mut bytes = reply.unwrap_or_default();
         if let Some(error) = waiter.ack_error {
             bytes.clear();
-            encode_error(&error, &mut bytes);
+            encode_unavailable(&error, &mut bytes);
         }
         for _ in 0..waiter.pending_acks + isize::from(needs_all_voters(command)) {
             self.waiting.holds.acquire(id);

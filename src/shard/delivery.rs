@@ -12,7 +12,7 @@ use crate::command::{
     EXEC_ID, Group, KEY_VERSION_ID, ONCE_ID, Spec, decode_queued_command, transaction_args,
 };
 use crate::data::keyspace::DigestRequest;
-use crate::net::resp::{Args, Error, Protocol};
+use crate::net::resp::{Args, Failure, Protocol};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
 use super::plan::{Plan, PlanOptions};
@@ -126,7 +126,7 @@ pub struct ResumedWait {
     /// The durability level that the client asked for, if any.
     pub durability: Option<Durability>,
     /// For a read: the reply if the wait times out before the read has run. A null would claim that there is no data.
-    pub read_error: Option<Error>,
+    pub read_error: Option<Failure>,
 }
 
 impl BatchOrigin {

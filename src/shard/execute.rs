@@ -7,8 +7,9 @@ use bytes::Bytes;
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
 use crate::catalog::Catalog;
+use crate::command::ERROR_REPLY_ID;
 use crate::command::mutation::Trailer;
-use crate::command::pops::{self, CANCELLED_ERROR};
+use crate::command::pops;
 use crate::command::wait_parts::ReadyKey;
 use crate::command::{
     CATALOG_CHANGE_ID, ChangeOrigin, Context, Dataset, Fanout, Listener, LongScript,
@@ -18,6 +19,7 @@ use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, KeyDigest, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::data::value::chunk::PopInfo;
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, encode, encode_bulk};
 
 use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
@@ -399,10 +401,12 @@ impl Shard {
         let timing = host.start_timing(command.spec, args);
         let pop_id = pops::pop_id(command.bytes, command.header);
         let is_cancelled = pop_id.is_some_and(|id| self.keyspace.unconfirmed_pops.is_cancelled(id));
-        if command.spec.id == CATALOG_CHANGE_ID || is_cancelled {
-            let reply = match is_cancelled {
-                true => Reply::Error(CANCELLED_ERROR),
-                false => self.change_catalog(args),
+        if matches!(command.spec.id, CATALOG_CHANGE_ID | ERROR_REPLY_ID) || is_cancelled {
+            let reply = match command.spec.id {
+                _ if is_cancelled => pops::cancelled_reply(),
+                CATALOG_CHANGE_ID => self.change_catalog(args),
+                // The leader has logged its refusal in place of a forwarded write.
+                _ => Failure::from_text(&String::from_utf8_lossy(args.get(1))).into_reply(),
             };
             finish_command(command, args, timing, &reply, host);
             self.spans = spans;

@@ -284,7 +284,7 @@ impl Shard {
     fn unblock_reason(&self, spec: &Spec, target: Placement) -> UnblockReason {
         match target.is_unroutable() {
             _ if self.can_wait_remotely(spec, target) => UnblockReason::HandedBack,
-            true => UnblockReason::Failed(placement_error(target, self.is_cluster_scope)),
+            true => UnblockReason::Failed(placement_error(target, self.is_cluster_scope).into()),
             false => UnblockReason::Moved(target),
         }
     }

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use crate::base::clock;
+use crate::base::error::Unavailable;
 use crate::base::slot::{shard_of, slot_of};
 use crate::command::wait_parts::ReadyKey;
 use crate::command::{check_permission, mutation, pops};
 use crate::data::acl::User;
-use crate::net::resp::{Error, Reply, encode};
+use crate::net::resp::{Failure, Reply, encode};
 
 use super::delivery::{Caller, CommandId, WaiterId};
 use super::execute::Host;
@@ -214,7 +215,12 @@ impl Shard {
 
     /// Handles the rejection of a waiter's retry. Without an `error`, the command will be proposed again: it is
     /// certainly not in the log, or it is a pop that has been returned.
-    pub fn on_retry_rejected(&mut self, id: WaiterId, error: Option<Error>, host: &mut impl Host) {
+    pub fn on_retry_rejected(
+        &mut self,
+        id: WaiterId,
+        error: Option<Failure>,
+        host: &mut impl Host,
+    ) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;
         };
@@ -240,7 +246,7 @@ impl Shard {
     pub fn on_retry_acked_by_all(
         &mut self,
         id: WaiterId,
-        error: Option<&Error>,
+        error: Option<&Unavailable>,
         host: &mut impl Host,
     ) {
         if let Some(waiter) = self.waiting.waiters.get_mut(id) {
@@ -288,13 +294,13 @@ impl Shard {
         if let Some(args) = args
             && let Err(denied) = check_permission(user, waiter.spec, args)
         {
-            let error = denied.error(user, waiter.spec);
+            let error = denied.error(user, waiter.spec).into();
             self.end_wait(id, UnblockReason::Failed(error), host);
         }
     }
 
     /// Ends every wait with `error`, as [`Shard::end_wait`] does.
-    pub fn fail_all_waits(&mut self, error: &Error, host: &mut impl Host) {
+    pub fn fail_all_waits(&mut self, error: &Failure, host: &mut impl Host) {
         for id in self.waiting.waiters.ids() {
             self.end_wait(id, UnblockReason::Failed(error.clone()), host);
         }
@@ -304,7 +310,11 @@ impl Shard {
     pub fn expire_waits(&mut self, host: &mut impl Host) {
         if self.has_become_replica_with_waiters() {
             for id in self.waiting.waiters.take_waiters_started_on_primary() {
-                self.end_wait(id, UnblockReason::Failed(DEMOTED_TO_REPLICA_ERROR), host);
+                self.end_wait(
+                    id,
+                    UnblockReason::Failed(DEMOTED_TO_REPLICA_ERROR.into()),
+                    host,
+                );
             }
         }
         let now_ms = clock::monotonic_ms();
@@ -410,7 +420,10 @@ pub(super) fn unserved_reply(
         .read_error
         .take()
         .filter(|_| *reason == UnblockReason::TimedOut);
-    if let Some(reply) = read_error.map(Reply::Error).or_else(|| reason.reply()) {
+    if let Some(reply) = read_error
+        .map(Failure::into_reply)
+        .or_else(|| reason.reply())
+    {
         encode(&reply, waiter.caller.protocol, &mut bytes);
         record_unserved_command_stats(&waiter, &reply, host);
     }

@@ -253,3 +253,48 @@ fn source_has_no_todo_markers() {
     }
     assert_no_violations("leftover markers", violations);
 }
+
+/// The codes of errors that refuse a command or leave its outcome open.
+const OUTCOME_ERROR_CODES: &[&str] = &[
+    "BUSY",
+    "CLUSTERDOWN",
+    "LOADING",
+    "MISCONF",
+    "MOVED",
+    "NOREPLICAS",
+    "SHUTDOWN",
+    "TRYAGAIN",
+    "UNCERTAIN",
+];
+
+/// Written as text, such an error would count as a command's result, and a test for it would trust a script's text.
+#[test]
+fn refusals_and_unknown_outcomes_are_not_written_as_text() {
+    let folders = [
+        "src/api",
+        "src/client",
+        "src/features/eventual",
+        "src/node",
+        "src/server",
+        "src/shard",
+    ];
+    let mut violations = Vec::new();
+    // That file answers a connection before it has sent a command.
+    for file in folders
+        .into_iter()
+        .flat_map(sources)
+        .filter(|file| file.path != "src/server/socket/accepting.rs")
+    {
+        for (number, line) in file.non_test_code_lines() {
+            let has_code = |code: &&str| {
+                [format!("\"{code} "), format!("\"-{code}")]
+                    .iter()
+                    .any(|text| line.contains(text))
+            };
+            if OUTCOME_ERROR_CODES.iter().any(has_code) {
+                violations.push(format!("{}:{number}", file.path));
+            }
+        }
+    }
+    assert_no_violations("error codes as text: use `Unavailable`", violations);
+}

@@ -11,6 +11,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use crate::base::config::Consistency;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::DATABASES;
 use crate::base::sync::block_on;
 use crate::command::session::TOOL_CLIENT_NAME;
@@ -59,11 +60,13 @@ impl Ready {
         let probe = Box::pin(async move {
             let _cancel = cancel;
             timer.map_err(|error| {
-                Error::Unavailable(format!("BUSY cannot start a timer thread: {error}"))
+                Error::from_unavailable(
+                    &ErrorCode::Busy.with(format!("cannot start a timer thread: {error}")),
+                )
             })?;
             match select(probe, expired).await {
                 Either::Left((result, _)) => result,
-                Either::Right(_) => Err(Error::Unavailable(waiting.not_ready_reason())),
+                Either::Right(_) => Err(Error::from_unavailable(&waiting.not_ready_reason())),
             }
         });
         Ready { probe, node }
@@ -124,20 +127,24 @@ impl Node {
         Ok(numbers.map(|db| db.parse().expect("a number")).collect())
     }
 
-    /// Why the node is not ready, starting with an error code.
-    fn not_ready_reason(&self) -> String {
+    fn not_ready_reason(&self) -> Unavailable {
         let view = self.cluster();
         let voters = view.members.iter().filter(|member| member.voter);
         let voters: Vec<_> = voters.map(|member| member.address.to_string()).collect();
         match (view.role, view.has_quorum) {
-            (_, true) => "LOADING the node is catching up with its cluster".into(),
-            (Role::Down, _) => "LOADING the node is starting".into(),
-            _ if voters.is_empty() => "CLUSTERDOWN the node has not bootstrapped or joined a cluster: check that its peers run, with the same peer list and secret".into(),
-            _ => format!("CLUSTERDOWN no leader has a quorum of the voters {}", voters.join(", ")),
+            (_, true) => ErrorCode::Loading.with("the node is catching up with its cluster"),
+            (Role::Down, _) => ErrorCode::Loading.with("the node is starting"),
+            _ if voters.is_empty() => ErrorCode::ClusterDown.with(
+                "the node has not bootstrapped or joined a cluster: check that its peers run, with the same peer list \
+                 and secret",
+            ),
+            _ => ErrorCode::ClusterDown.with(format!("no leader has a quorum of the voters {}", voters.join(", "))),
         }
     }
 
     async fn probe_until_ready(self) -> Result<(), Error> {
+        let has_code =
+            |text: &str, wanted| ErrorCode::split(text).is_some_and(|(code, _)| code == wanted);
         let mut last_logged = Instant::now();
         loop {
             if last_logged.elapsed() >= REASON_LOG_INTERVAL {
@@ -149,8 +156,8 @@ impl Node {
                 // The read timed out waiting for a leader. If the node has stopped meanwhile, the next probe reports
                 // it.
                 Err(Error::Uncertain(_)) => {}
-                Err(error) if error.text().starts_with("CLUSTERDOWN") => {}
-                Err(error) if error.text().starts_with("LOADING") => {
+                Err(Error::Unavailable(text)) if has_code(&text, ErrorCode::ClusterDown) => {}
+                Err(Error::Unavailable(text)) if has_code(&text, ErrorCode::Loading) => {
                     self.wait_for_next_cluster_view().await
                 }
                 Err(error) => return Err(self.fatal_error().unwrap_or(error)),

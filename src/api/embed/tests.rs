@@ -667,3 +667,36 @@ fn the_http_port_serves_probes_and_the_console_until_the_last_handle_is_dropped(
         "{error}"
     );
 }
+
+#[test]
+fn an_error_that_a_script_returns_is_never_safe_to_retry() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start_standalone(folder.path(), 4);
+    let no_replicas = crate::base::error::Unavailable::NoReplicas.to_string();
+    for (name, script) in [
+        (
+            "EVAL",
+            "redis.call('INCR', KEYS[1]) return redis.error_reply(ARGV[1])",
+        ),
+        ("EVAL_RO", "return redis.error_reply(ARGV[1])"),
+    ] {
+        let run = |text| {
+            node.execute([name, script, "1", "runs", text])
+                .wait()
+                .unwrap_err()
+        };
+        for text in [
+            "BUSY b",
+            "LOADING l",
+            "NOREPLICAS n",
+            "SHUTDOWN s",
+            "UNCERTAIN u",
+        ] {
+            assert_eq!(run(text), Error::Command(text.into()));
+            assert!(!Error::Command(text.into()).is_safe_to_retry());
+        }
+        assert!(!run(&no_replicas).is_safe_to_retry());
+    }
+    assert_eq!(node.execute(["INCR", "runs"]).wait(), Ok(Reply::Int(7)));
+    node.stop().wait().unwrap();
+}

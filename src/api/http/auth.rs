@@ -147,7 +147,7 @@ fn parse_credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpErr
     let invalid = || {
         let text = "WRONGPASS Authorization should be 'Basic' with name:password in base64, or 'Bearer' with a \
                     user's password";
-        HttpError::from_resp_error(text.into())
+        HttpError::from_result(text.into())
     };
     let value = value.as_bytes().trim_ascii();
     let space = value

@@ -11,6 +11,7 @@ use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 
 use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_BODY_TIMEOUT_S};
+use crate::base::error::Unavailable;
 
 use super::connections::RequestGuard;
 use super::response::HttpError;
@@ -71,7 +72,7 @@ pub fn reserve_body_memory(
 }
 
 fn busy_error() -> HttpError {
-    HttpError::from_resp_error("BUSY the memory limit for request bodies is reached".into())
+    Unavailable::Busy("the memory limit for request bodies is reached").into()
 }
 
 impl From<Content> for ResponseBody {

@@ -8,6 +8,7 @@ use hyper::StatusCode;
 use crate::api::http::limits::HTTP_PROBE_TIMEOUT_MS;
 use crate::base::config::Consistency;
 use crate::base::error::DIVERGED_MESSAGE;
+use crate::base::error::ErrorCode;
 use crate::raft::Role;
 
 use super::query::Query;
@@ -74,7 +75,11 @@ async fn not_ready_reason(state: &HttpState, leader: bool, linearizable: bool) -
         return Some("no leader with a quorum".into());
     }
     if state.node.is_loading() {
-        return Some("LOADING this node is catching up with its cluster".into());
+        return Some(
+            ErrorCode::Loading
+                .with("this node is catching up with its cluster")
+                .to_string(),
+        );
     }
     state.has_caught_up.set(true);
     (leader && !state.node.is_leader()).then(|| format!("not the leader: a {}", cluster.role))

@@ -1,10 +1,12 @@
-//! HTTP responses, and the mapping from RESP error replies to HTTP status codes.
+//! HTTP responses, and the mapping from errors to HTTP status codes.
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::api::embed::Error;
+use crate::base::error::{ErrorCode, Unavailable};
+use crate::net::resp::Failure;
 
 use super::body::ResponseBody;
 
@@ -45,22 +47,25 @@ impl HttpError {
         HttpError::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// Derives the status and headers from the error code that `text` starts with.
-    pub fn from_resp_error(text: String) -> HttpError {
-        let error = HttpError::new(http_status_for_error(&text), text);
+    /// An error that is the result of its request. Its status never invites a retry, whatever the error code.
+    pub fn from_result(text: String) -> HttpError {
+        let error = HttpError::new(status_of_result(&text), text);
         match error.status {
             StatusCode::UNAUTHORIZED => error.with_header(header::WWW_AUTHENTICATE, AUTH_CHALLENGE),
-            StatusCode::SERVICE_UNAVAILABLE => error.with_header(header::RETRY_AFTER, "1"),
-            StatusCode::MISDIRECTED_REQUEST => {
-                let leader = error
-                    .message
-                    .split(' ')
-                    .nth(2)
-                    .unwrap_or_default()
-                    .to_string();
-                error.with_header(LEADER_HEADER, &leader)
-            }
             _ => error,
+        }
+    }
+
+    /// The request has not run, and the client can retry it later or on another node.
+    fn from_refusal(text: &str) -> HttpError {
+        match ErrorCode::split(text) {
+            Some((ErrorCode::Moved, target)) => {
+                let (_slot, leader) = target.split_once(' ').unwrap_or_default();
+                HttpError::new(StatusCode::MISDIRECTED_REQUEST, text)
+                    .with_header(LEADER_HEADER, leader)
+            }
+            _ => HttpError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+                .with_header(header::RETRY_AFTER, "1"),
         }
     }
 
@@ -86,7 +91,26 @@ impl HttpError {
 
 impl From<Error> for HttpError {
     fn from(error: Error) -> HttpError {
-        HttpError::from_resp_error(error.text().to_string())
+        match error {
+            error if error.is_safe_to_retry() => HttpError::from_refusal(error.text()),
+            Error::Command(text) => HttpError::from_result(text),
+            error => HttpError::new(StatusCode::GATEWAY_TIMEOUT, error.text()),
+        }
+    }
+}
+
+impl From<Unavailable> for HttpError {
+    fn from(reason: Unavailable) -> HttpError {
+        Error::from_unavailable(&reason).into()
+    }
+}
+
+impl From<Failure> for HttpError {
+    fn from(failure: Failure) -> HttpError {
+        match failure {
+            Failure::Command(error) => HttpError::from_result(error.0.into_owned()),
+            Failure::Unavailable(reason) => reason.into(),
+        }
     }
 }
 
@@ -97,21 +121,13 @@ fn error_code(text: &str) -> Option<&str> {
     is_code.then_some(word)
 }
 
-/// Maps an error message to its HTTP status.
-fn http_status_for_error(text: &str) -> StatusCode {
+fn status_of_result(text: &str) -> StatusCode {
     match error_code(text).unwrap_or_default() {
         "NOAUTH" | "WRONGPASS" => StatusCode::UNAUTHORIZED,
         "NOPERM" | "DENIED" => StatusCode::FORBIDDEN,
         "WRONGTYPE" | "BUSYKEY" | "BUSYGROUP" | "EXECABORT" | "NOTBUSY" => StatusCode::CONFLICT,
         "APPLIED" => StatusCode::GONE,
         "MISMATCH" => StatusCode::UNPROCESSABLE_ENTITY,
-        "MOVED" => StatusCode::MISDIRECTED_REQUEST,
-        // The command was not executed: the client can retry later or on another node.
-        "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "LOADING" | "MISCONF" | "NOREPLICAS" | "SHUTDOWN" => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
-        // The write may or may not have been applied.
-        "UNCERTAIN" => StatusCode::GATEWAY_TIMEOUT,
         "OOM" => StatusCode::INSUFFICIENT_STORAGE,
         _ => StatusCode::BAD_REQUEST,
     }
@@ -138,7 +154,7 @@ mod tests {
     #[test]
     fn error_replies_map_to_http_statuses_and_headers() {
         let convert = |text: &str| {
-            let response = HttpError::from_resp_error(text.into()).into_response();
+            let response = HttpError::from(Failure::from_text(text)).into_response();
             let header_text = |name: HeaderName| {
                 let value = response.headers().get(name);
                 value
@@ -158,10 +174,24 @@ mod tests {
             ("CROSSSLOT Keys in request", 400, ""),
             ("CLUSTERDOWN no leader is known", 503, "1"),
             ("UNCERTAIN it may be done", 504, ""),
+            (
+                "MISCONF the log cannot be written, writes are refused",
+                504,
+                "",
+            ),
+            (
+                "NOREPLICAS a voter is unreachable and durability 'all' requires every voter; nothing was written",
+                503,
+                "1",
+            ),
             ("OOM command not allowed", 507, ""),
             ("without a code", 400, ""),
         ] {
             assert_eq!(convert(text), (status, headers.to_string()), "{text}");
+        }
+        for text in ["BUSY b", "MOVED 7 a:1", "NOREPLICAS n", "UNCERTAIN u"] {
+            let error = HttpError::from(Error::from_result(text.into()));
+            assert_eq!((error.status.as_u16(), error.headers), (400, Vec::new()));
         }
         let plain = HttpError::bad_request("no such thing").json();
         assert_eq!(

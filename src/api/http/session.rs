@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use crate::api::embed::{Call, Error, Reply, Session};
+use crate::base::error::ErrorCode;
 use crate::data::acl::{DEFAULT_USER_NAME, Password, Permission, User};
 
 use super::auth::{ClaimedIdentity, Credentials};
@@ -207,7 +208,9 @@ impl<'s> HttpSession<'s> {
         self.queue_transaction(commands).await?;
         let replies = self.exec_queued_transaction(receipt).await?;
         replies.ok_or_else(|| {
-            HttpError::from_resp_error("TRYAGAIN the transaction was aborted".into())
+            ErrorCode::TryAgain
+                .with("the transaction was aborted")
+                .into()
         })
     }
 
@@ -301,7 +304,7 @@ pub fn may_access(user: &User, key: &[u8]) -> bool {
 }
 
 fn noauth_error(text: &str) -> HttpError {
-    HttpError::from_resp_error(format!("NOAUTH {text}"))
+    HttpError::from_result(format!("NOAUTH {text}"))
 }
 
 /// Finds the user whose password is `token`.

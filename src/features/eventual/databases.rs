@@ -8,12 +8,14 @@ use std::rc::Rc;
 
 use crate::base::clock;
 use crate::base::config::Config;
+use crate::base::error::ErrorCode;
 use crate::base::layout::Layout;
 use crate::base::metrics::Fields;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::client::DirectCommands;
 use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, Error};
 use crate::rt::mesh::Outbox;
 use crate::shard::Shard;
@@ -23,9 +25,8 @@ use super::replica::{Replica, ReplicaStats};
 use super::stamp::Stamp;
 use super::sync::{PeerSync, SyncStatus};
 
-const LOADING_ERROR: Error = Error::from_static(
-    "LOADING this node is waiting for the initial sync of its eventual databases from another node",
-);
+const LOADING_MESSAGE: &str =
+    "this node is waiting for the initial sync of its eventual databases from another node";
 
 /// One core's replica of the eventual databases, its sync status, and its queues to and from other cores.
 pub struct EventualState {
@@ -217,11 +218,15 @@ impl EventualState {
 
     /// The error for a command that cannot currently run in an eventual database, or `None` if it can.
     #[inline]
-    pub fn admission_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
-        let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
-        eventual_db_error(spec, args)
-            .or_else(|| self.status.is_initial_sync_pending.then_some(LOADING_ERROR))
-            .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
+    pub fn admission_error(&self, spec: &Spec, args: Args<'_>) -> Option<Failure> {
+        if let Some(error) = eventual_db_error(spec, args) {
+            return Some(error.into());
+        }
+        if self.status.is_initial_sync_pending {
+            return Some(ErrorCode::Loading.with(LOADING_MESSAGE).into());
+        }
+        let is_oom = self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
+        is_oom.then(|| Error::OUT_OF_MEMORY.into())
     }
 
     /// The keys of a database, if it is eventual.

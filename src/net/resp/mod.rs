@@ -10,6 +10,7 @@
 mod args;
 mod decode;
 mod encode;
+mod failure;
 mod hex_float;
 mod number;
 pub mod owned;
@@ -23,6 +24,9 @@ pub use decode::{Decoded, Decoder, ProtocolError};
 pub use encode::{
     Protocol, encode, encode_array_header, encode_bulk, encode_bulk_header, encode_command,
     encode_error, encode_int,
+};
+pub use failure::{
+    Failure, decode_unavailable, encode_unavailable, into_result, is_tagged, remove_tags,
 };
 pub use hex_float::HexFloat;
 pub use number::{format_double, parse_double, parse_int};

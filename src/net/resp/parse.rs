@@ -36,6 +36,16 @@ pub fn is_null_reply(reply: &[u8]) -> bool {
 }
 
 impl<'b> Token<'b> {
+    /// The number of replies that follow as this token's elements.
+    #[inline]
+    pub(super) fn element_count(&self) -> usize {
+        match *self {
+            Token::Array(count) | Token::Push(count) | Token::Set(count) => count,
+            Token::Map(pairs) => pairs.saturating_mul(2),
+            _ => 0,
+        }
+    }
+
     /// Takes the first token off `rest`. `None` if it is incomplete, or its length is not a number.
     #[inline]
     pub fn take(rest: &mut &'b [u8]) -> Option<Token<'b>> {
@@ -82,11 +92,7 @@ pub fn parse_first_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
 pub fn reply_len(bytes: &[u8]) -> Option<usize> {
     let (mut rest, mut missing) = (bytes, 1usize);
     while missing > 0 {
-        missing = (missing - 1).saturating_add(match Token::take(&mut rest)? {
-            Token::Array(count) | Token::Push(count) | Token::Set(count) => count,
-            Token::Map(pairs) => pairs.saturating_mul(2),
-            _ => 0,
-        });
+        missing = (missing - 1).saturating_add(Token::take(&mut rest)?.element_count());
     }
     Some(bytes.len() - rest.len())
 }

@@ -27,22 +27,17 @@ pub async fn execute_change(
     let id_of = |name: &MemberSelector| {
         let found = resolve_member_id(&group.state().members, name);
         found.map_err(|unknown| {
-            ClusterChangeFailure::Refused(other_group_error(cluster, name).unwrap_or(unknown))
+            ClusterChangeFailure::from(other_group_error(cluster, name).unwrap_or(unknown))
         })
     };
     let result = match &change {
         ClusterChange::AddPeer { address, learner } => {
             let member = prepare_new_member(cluster, address, *learner).await;
-            add_member(
-                group,
-                member.map_err(ClusterChangeFailure::Refused)?,
-                *learner,
-            )
-            .await
+            add_member(group, member?, *learner).await
         }
         ClusterChange::Remove(name) => {
             let id = id_of(name)?;
-            ensure_not_moving_to_new_group(cluster, id).map_err(ClusterChangeFailure::Refused)?;
+            ensure_not_moving_to_new_group(cluster, id)?;
             group.remove(id).await
         }
         ClusterChange::Promote(name) => group.promote(id_of(name)?).await,
@@ -77,7 +72,7 @@ pub async fn execute_change(
         MembershipChangeError::Unavailable(
             Unavailable::NotLeader { .. } | Unavailable::Busy(_),
         ) => ClusterChangeFailure::Retryable,
-        error => ClusterChangeFailure::Refused(Error::new(error.to_string())),
+        error => ClusterChangeFailure::Refused(error.into()),
     })
 }
 

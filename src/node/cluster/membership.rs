@@ -22,10 +22,12 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
+use crate::base::error::ErrorCode;
 use crate::base::error::{Fatal, Unavailable};
 use crate::catalog::Catalog;
 use crate::net::discovery::PeerDiscovery;
 use crate::net::resp::Error;
+use crate::net::resp::Failure;
 use crate::net::tls::{is_certificate_valid_for, load_certificates};
 use crate::raft::{
     CallError, Member, MemberState, MembershipChangeError, PeerCall, PeerHandler, Role,
@@ -83,7 +85,13 @@ pub enum ClusterChangeFailure {
     /// The leader has changed, or another change is in progress.
     Retryable,
     /// The change is not retried. Holds the error to send to the client.
-    Refused(Error),
+    Refused(Failure),
+}
+
+impl From<Error> for ClusterChangeFailure {
+    fn from(error: Error) -> Self {
+        ClusterChangeFailure::Refused(error.into())
+    }
 }
 
 /// How a node without a log finds its cluster.
@@ -769,7 +777,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The error reply for the client.
-    pub async fn request_membership_change(&self, change: &str) -> Result<(), Error> {
+    pub async fn request_membership_change(&self, change: &str) -> Result<(), Failure> {
         for attempts in 0..CLUSTER_CHANGE_ATTEMPTS_MAX {
             if self.rpc.group.leader().is_some() || attempts >= WAIT_FOR_LEADER_ATTEMPTS_MAX {
                 match self.try_change_membership(change).await {
@@ -780,24 +788,23 @@ impl Cluster {
             }
             rt::sleep(CLUSTER_CHANGE_RETRY_DELAY).await;
         }
-        Err(Error::from_static(
-            "TRYAGAIN the leader has changed, or another membership change is in progress",
-        ))
+        let message = "the leader has changed, or another membership change is in progress";
+        Err(ErrorCode::TryAgain.with(message).into())
     }
 
     pub async fn try_change_membership(&self, change: &str) -> Result<(), ClusterChangeFailure> {
-        let refused = |reason: String| ClusterChangeFailure::Refused(Error::new(reason));
+        let refused = |reason: Unavailable| ClusterChangeFailure::Refused(reason.into());
         let group = &self.rpc.group;
         if group.is_leader() {
             let change = change
                 .parse()
-                .map_err(|reason| refused(format!("ERR {reason}")))?;
+                .map_err(|reason| Error::new(format!("ERR {reason}")))?;
             return super::change::execute_change(self, change).await;
         }
         let leader = group
             .leader()
             .and_then(|leader| leader.address.parse().ok());
-        let no_leader = || refused(Unavailable::NoLeader.to_string());
+        let no_leader = || refused(Unavailable::NoLeader);
         let leader: NodeAddress = leader.ok_or_else(no_leader)?;
         let mut request = BytesMut::new();
         request.put_u8(PeerCall::ChangeMembership as u8);
@@ -805,13 +812,15 @@ impl Cluster {
         let response = self.rpc.transport.call(&leader, request.freeze()).await;
         let response = response.map_err(|error| match error {
             CallError::NotSent(reason) => {
-                refused(format!("CLUSTERDOWN the leader is unreachable: {reason}"))
+                refused(ErrorCode::ClusterDown.with(format!("the leader is unreachable: {reason}")))
             }
-            other => refused(format!("UNCERTAIN the leader did not answer: {other}")),
+            other => {
+                refused(ErrorCode::Uncertain.with(format!("the leader did not answer: {other}")))
+            }
         })?;
         match (rpc::parse_ok(&response), rpc::parse_error(&response)) {
             (Some(_), _) => Ok(()),
-            (None, Some(reason)) => Err(refused(reason)),
+            (None, Some(reason)) => Err(ClusterChangeFailure::Refused(Failure::from_text(&reason))),
             (None, None) => Err(ClusterChangeFailure::Retryable),
         }
     }

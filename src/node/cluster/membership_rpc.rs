@@ -203,7 +203,7 @@ impl Cluster {
         {
             Ok(()) => rpc::ok(),
             Err(ClusterChangeFailure::Retryable) => rpc::not_leader(None),
-            Err(ClusterChangeFailure::Refused(error)) => rpc::error(&error.0),
+            Err(ClusterChangeFailure::Refused(error)) => rpc::error(&error.to_string()),
         }
     }
 }

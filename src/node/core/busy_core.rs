@@ -10,6 +10,7 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::limits::{SCRIPT_BUSY_POLL_MS, SCRIPT_REFUSAL_RUN_MS_MIN};
 use crate::base::metrics::CoreMetrics;
+use crate::client::fail_now;
 use crate::client::{Client, Clients, Flow, RerunQueue, reply_now};
 use crate::command::session::{HelloArgs, NodeIdentity, Role, Session};
 use crate::command::{Flags, LongScript, Spec, check_permission, resolve};
@@ -149,12 +150,15 @@ impl CoreScripts {
             _ if is_refused_while_busy(session, spec) => {
                 check_access(session, spec, args)?;
                 metrics.commands.record_rejected(spec.id);
-                return Some(reply_now(client, Err(busy_error(script.is_function))));
+                return Some(fail_now(client, busy_error(script.is_function)));
             }
             _ => return None,
         };
         metrics.record_untimed_call(spec.id, reply.is_err());
-        Some(reply_now(client, reply))
+        Some(match reply {
+            Ok(reply) => reply_now(client, Ok(reply)),
+            Err(failure) => fail_now(client, failure),
+        })
     }
 }
 

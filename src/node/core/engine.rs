@@ -13,7 +13,7 @@ use crossbeam::channel::Sender;
 
 use crate::base::clock;
 use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
-use crate::base::error::{REMOVED_MESSAGE, no_quorum_message};
+use crate::base::error::{ErrorCode, REMOVED_MESSAGE};
 use crate::base::layout::Layout;
 use crate::base::limits::FRESHNESS_BROADCAST_MS;
 use crate::base::metrics::{CoreMetrics, Rates, Stage};
@@ -25,7 +25,7 @@ use crate::command::session::NodeIdentity;
 use crate::data::acl::Users;
 use crate::data::keyspace::VictimSearch;
 use crate::features::eventual::{EventualRunner, EventualState};
-use crate::net::resp::Error;
+use crate::net::resp::Failure;
 use crate::net::tls::Credentials;
 use crate::node::cluster::view::ClusterView;
 use crate::node::cluster::witness_users::{self, SharedClusterUsers};
@@ -347,24 +347,21 @@ impl Engine {
         }
     }
 
-    /// The error that a client gets for one of this node's refusals, with the code that `no-quorum-error` selects.
-    /// `text` must not be a command's reply, since a script can return any error.
+    /// The error that a client gets for `failure`, with the code that `no-quorum-error` selects.
     #[cold]
-    pub(in crate::node) fn refusal_error(&self, text: &str) -> Error {
-        let Some(message) = no_quorum_message(text) else {
-            return Error::new(text);
+    pub(in crate::node) fn refusal_error(&self, failure: impl Into<Failure>) -> Failure {
+        let reason = match failure.into() {
+            Failure::Unavailable(reason) if reason.is_for_lack_of_quorum() => reason,
+            other => return other,
         };
-        let code = if self.config.reports_no_quorum_as_loading() {
-            "LOADING"
-        } else {
-            "CLUSTERDOWN"
+        let code = match self.config.reports_no_quorum_as_loading() {
+            true => ErrorCode::Loading,
+            false => ErrorCode::ClusterDown,
         };
-        let message = if self.status.degraded.is_removed {
-            REMOVED_MESSAGE
-        } else {
-            message
-        };
-        Error::new(format!("{code} {message}"))
+        match self.status.degraded.is_removed {
+            true => code.with(REMOVED_MESSAGE).into(),
+            false => code.with(reason.message()).into(),
+        }
     }
 
     /// `None` except on the Raft core of a node with a peer port.

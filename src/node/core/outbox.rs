@@ -616,7 +616,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         timing: Timing,
         reply: &Reply<'_>,
     ) {
-        let has_failed = matches!(reply, Reply::Error(_));
+        let has_failed = reply.is_failure();
         if self.outbox.tracking.is_active() && !has_failed {
             self.outbox
                 .tracking

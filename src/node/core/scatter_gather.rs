@@ -16,7 +16,7 @@ use crate::command::session::Redirect;
 use crate::features::eventual::{self, ReplicaStats};
 use crate::features::pubsub::{ChannelCounts, CountsQuery, PeerResponder, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
-use crate::net::resp::Error;
+use crate::net::resp::Failure;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
@@ -146,7 +146,7 @@ pub enum CoreResponse {
     Acks(usize),
     Keys(Vec<Vec<u8>>),
     /// The keys of all groups, by database.
-    KeyCounts(Result<Vec<KeyspaceInfo>, Error>),
+    KeyCounts(Result<Vec<KeyspaceInfo>, Failure>),
     Subscriptions(ChannelCounts),
     Eventual(eventual::ReplicaResponse),
     Sync(SyncOutput),
@@ -158,12 +158,16 @@ pub enum CoreResponse {
     /// Success, or an error message.
     Done(Result<(), String>),
     /// An error reply, with its error code.
-    Refused(Error),
+    Refused(Failure),
 }
 
 impl CoreResponse {
-    pub fn from_result(result: Result<(), Error>) -> CoreResponse {
-        result.map_or_else(CoreResponse::Refused, |()| CoreResponse::Done(Ok(())))
+    pub fn from_result(result: Result<(), impl Into<Failure>>) -> CoreResponse {
+        result.map_or_else(CoreResponse::refused, |()| CoreResponse::Done(Ok(())))
+    }
+
+    pub fn refused(error: impl Into<Failure>) -> CoreResponse {
+        CoreResponse::Refused(error.into())
     }
 }
 

@@ -9,7 +9,7 @@ use crate::command::{decode_queued_command, placement_in_scope};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::groups::events::EventKind;
-use crate::node::groups::{ForwardedCommandReply, NO_PEER_PORT_ERROR};
+use crate::node::groups::{ForwardedCommandReply, no_peer_port};
 use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, OnLock, Shard};
 
 impl Engine {
@@ -61,7 +61,7 @@ impl Engine {
             return groups.queue_for_forwarding(forwards, is_overdue);
         }
         let refuse = |forward: ForwardedCommand| {
-            ForwardedCommandReply::local_error(forward.caller, &NO_PEER_PORT_ERROR)
+            ForwardedCommandReply::failed(forward.caller, no_peer_port())
         };
         self.send_forwarded_replies_to_cores(forwards.into_iter().map(refuse).collect());
     }
@@ -103,21 +103,21 @@ impl Engine {
         }
         for ForwardedCommandReply {
             caller,
-            mut reply,
-            is_local_error,
+            result,
             has_timed_out,
             write_position,
             fan_out_write_positions,
             ..
         } in replies
         {
-            if is_local_error {
-                let text = String::from_utf8_lossy(&reply[1..]);
+            let reply = result.unwrap_or_else(|reason| {
                 if has_timed_out && let Some(client) = clients.client(caller.client) {
                     client.backlog.mark_overdue();
                 }
-                reply = format!("-{}\r\n", self.refusal_error(text.trim_end()).0).into();
-            }
+                let mut bytes = Vec::new();
+                self.refusal_error(reason).encode(&mut bytes);
+                bytes.into()
+            });
             let mut client = clients.client(caller.client);
             if let Some(client) = &mut client {
                 for (group, index) in write_position.into_iter().chain(fan_out_write_positions) {

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::metrics::Stage;
 use crate::base::slot::ShardSet;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT};
 use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY};
 use crate::command::mutation;
 use crate::data::keyspace::PREFETCH_BATCH_LEN;
-use crate::net::resp::{Error, encode, encode_error};
+use crate::net::resp::{Failure, encode};
 use crate::node::cluster::digests::Listing;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
@@ -211,7 +211,7 @@ impl Engine {
                 Outgoing::ReleaseReplies(batch, is_acked) if batch.core == REMOTE_ORIGIN_CORE => {
                     sequencer.on_proxied_batch_released(
                         batch,
-                        (!is_acked).then_some(&NOT_ON_ALL_VOTERS),
+                        (!is_acked).then(not_on_all_voters).as_ref(),
                     );
                     continue;
                 }
@@ -359,7 +359,7 @@ impl Engine {
     /// Applies `no-quorum-error` to the refusal of a command such as `RAFT ADD`.
     fn with_refusal_code(&self, response: CoreResponse) -> CoreResponse {
         match response {
-            CoreResponse::Refused(error) => CoreResponse::Refused(self.refusal_error(&error.0)),
+            CoreResponse::Refused(error) => CoreResponse::Refused(self.refusal_error(error)),
             other => other,
         }
     }
@@ -513,7 +513,7 @@ impl Engine {
         reason: &Unavailable,
         clients: &mut impl Clients,
     ) {
-        let error = self.refusal_error(&reason.to_string());
+        let error = self.refusal_error(reason.clone());
         self.deferred.expiry.on_batch_done(batch.sequence);
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
@@ -531,7 +531,7 @@ impl Engine {
             if caller.waiter().is_some() {
                 self.on_waiter_rejected(caller, reason, clients);
             } else if !self.resume_wait(caller, (reason, &error), clients) {
-                self.complete_and_release(caller, &mut |out| encode_error(&error, out), clients);
+                self.complete_and_release(caller, &mut |out| error.encode(out), clients);
             }
         }
     }
@@ -563,7 +563,7 @@ impl Engine {
     ) {
         self.deferred.expiry.on_batch_done(batch.sequence);
         self.writes.on_executed_by_leader(batch, proxied.index);
-        let error = Error::new(proxied.reason.to_string());
+        let error = Failure::from(proxied.reason.clone());
         for ((caller, command), reply) in
             commands_with_callers(&proxied.writes, batch).zip(&proxied.replies)
         {
@@ -581,7 +581,7 @@ impl Engine {
             {
                 let mut write = |out: &mut Vec<u8>| match reply {
                     Some(reply) => out.extend_from_slice(reply),
-                    None => encode_error(&error, out),
+                    None => error.encode(out),
                 };
                 let bytes = self.complete_and_release(caller, &mut write, clients);
                 self.metrics.iteration_budget.charge_reply(bytes);
@@ -597,7 +597,8 @@ impl Engine {
         is_acked: bool,
         clients: &mut impl Clients,
     ) {
-        let error = (!is_acked).then_some(&NOT_ON_ALL_VOTERS);
+        let error = (!is_acked).then(not_on_all_voters);
+        let error = error.as_ref();
         for caller in batch.callers.iter().filter(|caller| !caller.is_read) {
             if let Some(waiter) = caller.waiter() {
                 self.with_shard_and_host(clients, |shard, host| {
@@ -640,7 +641,6 @@ impl Engine {
 }
 
 /// The reply to a write at durability `all` that some voter has not acknowledged.
-static NOT_ON_ALL_VOTERS: Error = Error::from_static(
-    "UNCERTAIN the write is committed on a quorum and applied, but not known to be on the disk of every \
-     voter",
-);
+fn not_on_all_voters() -> Unavailable {
+    ErrorCode::Uncertain.with("the write is committed on a quorum and applied, but not known to be on the disk of every voter")
+}

@@ -9,7 +9,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::scatter_gather::CoreResponse;
 use crate::node::groups::events::{EventKind, KeyEvent};
-use crate::node::groups::{ForwardedCommandReply, GroupOutput, NO_PEER_PORT_ERROR};
+use crate::node::groups::{ForwardedCommandReply, GroupOutput, no_peer_port};
 use crate::shard::ForwardedCommand;
 
 impl Engine {
@@ -36,7 +36,7 @@ impl Engine {
             }
             (ScopeMessage::EntriesSkipped, Some(groups)) => groups.end_event_streams(),
             (ScopeMessage::StartWait(wait), None) => {
-                let refusal = ForwardedCommandReply::local_error(wait.caller, &NO_PEER_PORT_ERROR);
+                let refusal = ForwardedCommandReply::failed(wait.caller, no_peer_port());
                 self.on_group_output(GroupOutput::Reply(refusal));
             }
             (ScopeMessage::Listen(kind), None) => {

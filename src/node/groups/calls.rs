@@ -28,8 +28,8 @@ use crate::shard::ForwardedCommand;
 use super::Groups;
 use super::forwarder::{ForwardedCommandReply, GroupCall, PAUSED_QUEUE};
 
-const OVERTAKEN_ERROR: &str =
-    "TRYAGAIN the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
+const OVERTAKEN_MESSAGE: &str =
+    "the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
 
 type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
@@ -49,7 +49,7 @@ impl Groups {
                 {
                     self.forwarder
                         .borrow_mut()
-                        .push_reply(ForwardedCommandReply::returned(command, OVERTAKEN_ERROR));
+                        .push_reply(ForwardedCommandReply::returned(command, OVERTAKEN_MESSAGE));
                 }
                 Placement::AllSlots => self.start_fan_out(command, is_overdue),
                 Placement::SeveralSlots => transactions.push(command),

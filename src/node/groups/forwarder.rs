@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
     FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, LOCK_BACKOFF_DIVISOR, NO_QUORUM_MS_MIN,
@@ -26,6 +26,7 @@ use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
 use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY};
 use crate::command::mutation;
+use crate::net::resp::{Failure, encode_error, into_result};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
@@ -33,10 +34,11 @@ use crate::node::order::sender::{Call, CallItem, ConnectionId, ItemResult, Sende
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::{Caller, ForwardedCommand, Handback};
 
-const OVERTAKEN_ERROR: &str =
-    "TRYAGAIN the command has not run: a split or move of its slot was aborted meanwhile";
+const OVERTAKEN_MESSAGE: &str =
+    "the command has not run: a split or move of its slot was aborted meanwhile";
 
-const LOCKED_ERROR: &str = "TRYAGAIN the command has not run: a transaction that waits for another group has locked its slot";
+const LOCKED_MESSAGE: &str =
+    "the command has not run: a transaction that waits for another group has locked its slot";
 
 /// Set in the id of the queue for a group's paused slots. No group id has this bit.
 pub const PAUSED_QUEUE: u16 = 1 << 15;
@@ -45,9 +47,8 @@ pub const PAUSED_QUEUE: u16 = 1 << 15;
 #[derive(Debug)]
 pub struct ForwardedCommandReply {
     pub caller: Caller,
-    pub reply: Bytes,
-    /// The reply is an error from this node, rather than the command's result.
-    pub is_local_error: bool,
+    /// The command's encoded result, which may be its own error.
+    pub result: Result<Bytes, Unavailable>,
     /// The error ends a wait for the group's quorum.
     pub has_timed_out: bool,
     /// For a write: the group that ran it, and an index in that group's log at or after the write's entry.
@@ -55,23 +56,31 @@ pub struct ForwardedCommandReply {
     /// The same for each group of a write that ran in several.
     pub fan_out_write_positions: Vec<(u16, u64)>,
     /// The command, if its group has declined it and then served its slot again. Its connection's core queues it again
-    /// unless a later request may have overtaken it; only then does the client get `reply`.
+    /// unless a later request may have overtaken it; only then does the client get `result`.
     pub returned_command: Option<Box<ForwardedCommand>>,
 }
 
 impl ForwardedCommandReply {
-    pub fn local_error(caller: Caller, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
+    pub fn failed(caller: Caller, failure: impl Into<Failure>) -> ForwardedCommandReply {
+        let result = match failure.into() {
+            Failure::Command(error) => {
+                let mut bytes = Vec::new();
+                encode_error(&error, &mut bytes);
+                Ok(bytes.into())
+            }
+            Failure::Unavailable(reason) => Err(reason),
+        };
         ForwardedCommandReply {
-            is_local_error: true,
-            ..ForwardedCommandReply::new(caller, format!("-{text}\r\n").into())
+            result,
+            ..ForwardedCommandReply::new(caller, Bytes::new())
         }
     }
 
+    /// `reply` may be an error with a tag (see [`Failure`]).
     pub(super) fn new(caller: Caller, reply: Bytes) -> ForwardedCommandReply {
         ForwardedCommandReply {
             caller,
-            reply,
-            is_local_error: false,
+            result: into_result(reply),
             has_timed_out: false,
             write_position: None,
             fan_out_write_positions: Vec::new(),
@@ -80,17 +89,25 @@ impl ForwardedCommandReply {
     }
 
     pub(super) fn is_uncertain(&self) -> bool {
-        self.reply.starts_with(b"-UNCERTAIN ")
+        matches!(&self.result, Err(reason) if !reason.had_no_effect())
+    }
+
+    /// The command's encoded result; empty if it has none.
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.result.as_deref().unwrap_or_default()
     }
 
     /// Returns a declined command to its connection's core; see [`ForwardedCommandReply::returned_command`].
-    pub(super) fn returned(command: ForwardedCommand, error: &str) -> ForwardedCommandReply {
+    pub(super) fn returned(
+        command: ForwardedCommand,
+        message: &'static str,
+    ) -> ForwardedCommandReply {
         ForwardedCommandReply {
             returned_command: Some(Box::new(ForwardedCommand {
                 returned_by_group: None,
                 ..command
             })),
-            ..ForwardedCommandReply::local_error(command.caller, &error)
+            ..ForwardedCommandReply::failed(command.caller, ErrorCode::TryAgain.with(message))
         }
     }
 }
@@ -224,23 +241,20 @@ impl QueuedCommand {
 
     fn into_refusal(self, queue: u16, map: &GroupMap) -> ForwardedCommandReply {
         let text = match queue & PAUSED_QUEUE {
-            0 => format!(
-                "CLUSTERDOWN no leader is known for slots {}",
-                map.routed_slots(queue)
-            ),
+            0 => format!("no leader is known for slots {}", map.routed_slots(queue)),
             _ => format!(
-                "CLUSTERDOWN slot {} is moving between groups, and one of them does not respond",
+                "slot {} is moving between groups, and one of them does not respond",
                 self.slot()
             ),
         };
         ForwardedCommandReply {
             has_timed_out: true,
-            ..self.into_error_reply(&text)
+            ..self.into_error_reply(ErrorCode::ClusterDown.with(text))
         }
     }
 
-    fn into_error_reply(self, text: &dyn std::fmt::Display) -> ForwardedCommandReply {
-        ForwardedCommandReply::local_error(self.forwarded_command.caller, text)
+    fn into_error_reply(self, reason: Unavailable) -> ForwardedCommandReply {
+        ForwardedCommandReply::failed(self.forwarded_command.caller, reason)
     }
 }
 
@@ -416,13 +430,13 @@ impl Forwarder {
             if item.may_be_overtaken(group, map) {
                 self.replies.push(ForwardedCommandReply::returned(
                     item.forwarded_command,
-                    OVERTAKEN_ERROR,
+                    OVERTAKEN_MESSAGE,
                 ));
                 continue;
             }
             if command.is_empty() {
-                let moved = format!("MOVED {} {}", item.slot(), leader.1.client());
-                self.replies.push(item.into_error_reply(&moved));
+                let moved = Unavailable::moved(item.slot(), leader.1.client());
+                self.replies.push(item.into_error_reply(moved));
                 continue;
             }
             let is_shared = item.changes_shared_catalog();
@@ -498,7 +512,7 @@ impl Forwarder {
                     has_timed_out |= is_due;
                     self.replies.push(ForwardedCommandReply {
                         has_timed_out: is_due,
-                        ..item.into_error_reply(&Unavailable::Uncertain)
+                        ..item.into_error_reply(Unavailable::Uncertain)
                     });
                 }
             }
@@ -535,7 +549,7 @@ impl Forwarder {
         }) {
             self.replies.push(ForwardedCommandReply {
                 has_timed_out: true,
-                ..item.into_error_reply(&LOCKED_ERROR)
+                ..item.into_error_reply(ErrorCode::TryAgain.with(LOCKED_MESSAGE))
             });
         }
         let hold =

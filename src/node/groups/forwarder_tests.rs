@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use crate::base::config::Durability;
+use crate::base::error::ErrorCode;
 use crate::base::limits::{
     DEPOSED_LEADER_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS, OVERDUE_FORWARD_TIMEOUT_MS,
 };
@@ -139,7 +140,7 @@ impl Harness {
         };
         let command = reply.returned_command.as_ref().unwrap();
         assert!(command.command == b"A" && command.returned_by_group.is_none());
-        assert!(reply.reply.starts_with(b"-TRYAGAIN"));
+        assert!(matches!(&reply.result, Err(reason) if reason.code() == ErrorCode::TryAgain));
     }
 
     fn complete_call(&mut self, id: u64, replies: &[&'static str]) {
@@ -160,7 +161,10 @@ impl Harness {
     fn take_replies(&mut self) -> Vec<String> {
         let replies = self.forwarder.take_replies().into_iter();
         replies
-            .map(|one| String::from_utf8_lossy(&one.reply).trim().to_string())
+            .map(|one| match one.result {
+                Ok(reply) => String::from_utf8_lossy(&reply).trim().to_string(),
+                Err(reason) => format!("-{reason}"),
+            })
             .collect()
     }
 }

@@ -93,7 +93,7 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::config::Durability;
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::catalog::{Catalog, SplitAttempt};
 use crate::command::{by_id, mutation};
 use crate::net::resp::Protocol;
@@ -101,7 +101,7 @@ use crate::net::resp::owned::Reply;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::order::gate::AdmissionGate;
-use crate::node::order::remote::{RemoteRequest, decode_replies};
+use crate::node::order::remote::{RemoteRequest, decode_replies, decode_reply};
 use crate::raft::{CallError, Group, MembershipChangeError, PeerCall, PeerHandler, response};
 use crate::rt::{self, net};
 
@@ -113,7 +113,9 @@ use gossip::Gossip;
 pub use gossip::{GROUP_MAP_KEY, Routes, load_stored_map};
 use usage::PartitioningStats;
 
-pub const NO_PEER_PORT_ERROR: &str = "CLUSTERDOWN this node has no peer port to reach other groups";
+pub fn no_peer_port() -> Unavailable {
+    ErrorCode::ClusterDown.with("this node has no peer port to reach other groups")
+}
 
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -352,10 +354,9 @@ impl Groups {
             .and_then(decode_replies)
             .ok_or(Unavailable::NoLeader)?
             .replies;
-        match replies
-            .first()
-            .and_then(|reply| crate::net::resp::parse(reply))
-        {
+        let mut reply = replies.into_iter().next().ok_or(Unavailable::NoLeader)?;
+        decode_reply(&mut reply, &[]);
+        match crate::net::resp::parse(&crate::net::resp::into_result(reply)?) {
             Some(Reply::Error(reason)) => Err(MembershipChangeError::Timeout(reason)),
             Some(reply) => Ok(reply),
             None => Err(Unavailable::NoLeader.into()),

@@ -78,10 +78,8 @@ impl Groups {
         async move {
             match groups.unless_stopped(reply).await {
                 Some(Ok(reply)) => reply,
-                _ if caller.is_read => {
-                    ForwardedCommandReply::local_error(caller, &Unavailable::Stopping)
-                }
-                _ => ForwardedCommandReply::local_error(caller, &Unavailable::Uncertain),
+                _ if caller.is_read => ForwardedCommandReply::failed(caller, Unavailable::Stopping),
+                _ => ForwardedCommandReply::failed(caller, Unavailable::Uncertain),
             }
         }
     }

@@ -16,10 +16,10 @@ use futures::channel::oneshot;
 
 use crate::base::clock;
 use crate::base::config::Durability;
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::command::{by_id, durability_floor, mutation};
-use crate::net::resp::{Error, Protocol, encode_error};
+use crate::net::resp::{Protocol, encode_unavailable};
 use crate::shard::{BatchOrigin, Caller, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS};
 use crate::storage::log::Position;
 
@@ -29,7 +29,7 @@ use super::outcomes::{CallOutcome, CallOutcomes};
 use super::proxy::ProxyReplies;
 use super::remote::{
     COMMAND_FLAG_LOGGED_READ, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS,
-    REQUEST_FLAG_FSYNC, durability_flags,
+    REQUEST_FLAG_FSYNC, REQUEST_FLAG_TAG_ERRORS, durability_flags, encode_reply,
 };
 use super::sequencer::Sequencer;
 use super::submission::Submission;
@@ -63,6 +63,8 @@ struct ProxiedCall {
     new_leader_log_index: u64,
     id: Option<CallId>,
     has_writes: bool,
+    /// The request has [`REQUEST_FLAG_TAG_ERRORS`].
+    tags_errors: bool,
     /// `None` if this node shadows the call.
     sender: Option<oneshot::Sender<Option<Bytes>>>,
 }
@@ -73,6 +75,7 @@ impl ProxiedClients {
         &self,
         key: u64,
         batch: &BatchOrigin,
+        request_flags: u8,
         id: Option<CallId>,
         sender: Option<oneshot::Sender<Option<Bytes>>>,
     ) {
@@ -85,6 +88,7 @@ impl ProxiedClients {
             new_leader_log_index: 0,
             id,
             has_writes,
+            tags_errors: request_flags & REQUEST_FLAG_TAG_ERRORS != 0,
             sender,
         };
         self.calls.borrow_mut().insert(key, call);
@@ -139,7 +143,7 @@ impl ProxiedClients {
             reads: marker.reads.to_vec(),
             ..BatchOrigin::default()
         };
-        self.start_call(key, &origin, Some(marker.id), None);
+        self.start_call(key, &origin, marker.request_flags, Some(marker.id), None);
         // Only the leader checks that every voter has the writes.
         if marker.request_flags & REQUEST_FLAG_ALL_VOTERS != 0 {
             self.end_call(client, CallOutcome::Unknown);
@@ -177,8 +181,7 @@ impl ProxiedCall {
         let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.reply_bytes);
         response.put_u64_le(index.max(self.new_leader_log_index));
         for reply in self.replies.iter().flatten() {
-            response.put_u32_le(reply.len() as u32);
-            response.put_slice(reply);
+            encode_reply(reply, self.tags_errors, &mut response);
         }
         response.into()
     }
@@ -206,6 +209,7 @@ impl Sequencer {
         id: Option<CallId>,
     ) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let key = self.proxied_clients().allocate_key();
+        let flags = *request.first()?;
         let submission = decode_submission(
             request,
             id,
@@ -214,7 +218,7 @@ impl Sequencer {
         )?;
         let (sender, response) = oneshot::channel();
         self.proxied_clients()
-            .start_call(key, &submission.local, id, Some(sender));
+            .start_call(key, &submission.local, flags, id, Some(sender));
         self.submit(submission);
         self.parker().notify();
         Some(response)
@@ -238,7 +242,7 @@ impl Sequencer {
             let reply = match call.reply_bytes + reply.len() > PEER_RESPONSE_BYTES_MAX
                 && call.reply_bytes > 0
             {
-                true => error_bytes(&REPLIES_TOO_LARGE),
+                true => error_bytes(&ErrorCode::Uncertain.with(REPLIES_TOO_LARGE)),
                 false => reply,
             };
             call.set_reply(caller.seq as usize, reply);
@@ -254,7 +258,7 @@ impl Sequencer {
             call.awaits_all_voters = false;
             call.new_leader_log_index = replies.index;
             for (caller, reply) in local.callers.iter().zip(&replies.replies) {
-                let refusal = || error_bytes(&Error::new(replies.reason.to_string()));
+                let refusal = || error_bytes(&replies.reason);
                 let reply = reply.as_ref().map_or_else(refusal, |reply| reply.to_vec());
                 call.set_reply(caller.seq as usize, reply);
             }
@@ -283,7 +287,7 @@ impl Sequencer {
                 .proxied_clients()
                 .end_call(first.client, CallOutcome::Unknown);
         }
-        let error = error_bytes(&Error::new(reason.to_string()));
+        let error = error_bytes(reason);
         self.update_call(first.client, |call| {
             call.awaits_all_voters = false;
             let refused = local.callers.iter();
@@ -295,7 +299,7 @@ impl Sequencer {
 
     /// Ends a batch's wait for the acknowledgements of all voters (durability `all`). An `error` replaces the replies
     /// to its writes.
-    pub fn on_proxied_batch_released(&self, local: &BatchOrigin, error: Option<&Error>) {
+    pub fn on_proxied_batch_released(&self, local: &BatchOrigin, error: Option<&Unavailable>) {
         let Some(first) = local.callers.first() else {
             return;
         };
@@ -324,12 +328,11 @@ impl Sequencer {
     }
 }
 
-static REPLIES_TOO_LARGE: Error =
-    Error::from_static("UNCERTAIN the combined replies are too large to be proxied by this node");
+const REPLIES_TOO_LARGE: &str = "the combined replies are too large to be proxied by this node";
 
-fn error_bytes(error: &Error) -> Vec<u8> {
+fn error_bytes(error: &Unavailable) -> Vec<u8> {
     let mut bytes = Vec::new();
-    encode_error(error, &mut bytes);
+    encode_unavailable(error, &mut bytes);
     bytes
 }
 

@@ -5,7 +5,7 @@
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
-//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter |
+//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter; 4: tag the errors |
 //! | 4 | the number of commands |
 //! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3; 4: log this read |
 //! | 4 | length of the encoded writes in bytes |
@@ -19,17 +19,25 @@
 //! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
 //! slot; `command::cross_group` has two more such replies. A response that a replica has computed from the log
 //! (`outcomes`) omits the reads that were not logged.
+//!
+//! If the request asks for it, each error starts with a tag instead of `-`: `E` for the command's result, otherwise as
+//! in [`Failure`]. Releases before 0.3.0 neither ask for tags nor send them.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::base::config::Durability;
-use crate::command::mutation;
-use crate::net::resp::Protocol;
+use crate::base::error::Unavailable;
+use crate::command::{custom, mutation};
+use crate::net::resp::{Failure, Protocol, encode_unavailable, is_tagged};
 use crate::raft::CallError;
 use crate::raft::response::{ERROR, OK};
 
 pub const REQUEST_FLAG_FSYNC: u8 = 1;
 pub const REQUEST_FLAG_ALL_VOTERS: u8 = 2;
+pub const REQUEST_FLAG_TAG_ERRORS: u8 = 4;
+
+/// The tag of an error that is its command's result.
+const TAG_RESULT: u8 = b'E';
 
 pub const COMMAND_FLAG_READ: u8 = 1;
 pub const COMMAND_FLAG_RESP3: u8 = 2;
@@ -126,7 +134,7 @@ impl<'a> RemoteRequest<'a> {
     /// Appends the request to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(9 + self.commands.len() + self.write_bytes + self.read_bytes);
-        out.put_u8(self.flags);
+        out.put_u8(self.flags | REQUEST_FLAG_TAG_ERRORS);
         out.put_u32_le(self.commands.len() as u32);
         out.extend(self.commands.iter().map(|(flags, _)| flags));
         out.put_u32_le(self.write_bytes as u32);
@@ -197,6 +205,47 @@ pub(super) fn durability_flags(level: Durability) -> u8 {
     }
 }
 
+/// Appends a reply to a response. `tags_errors` says that the request has [`REQUEST_FLAG_TAG_ERRORS`].
+pub(super) fn encode_reply(reply: &[u8], tags_errors: bool, response: &mut Vec<u8>) {
+    response.put_u32_le(reply.len() as u32);
+    let start = response.len();
+    response.put_slice(reply);
+    match reply.first() {
+        Some(b'-') if tags_errors => response[start] = TAG_RESULT,
+        _ if !tags_errors && is_tagged(reply) => response[start] = b'-',
+        _ => {}
+    }
+}
+
+/// Converts a reply in a response to the form that it has inside a node. `command` is the encoded command that it
+/// answers.
+#[inline]
+pub fn decode_reply(reply: &mut Bytes, command: &[u8]) {
+    match reply.first() {
+        Some(&TAG_RESULT) => *reply = [b"-", &reply[1..]].concat().into(),
+        Some(b'-') => tag_error_of_earlier_release(reply, command),
+        _ => {}
+    }
+}
+
+#[cold]
+fn tag_error_of_earlier_release(reply: &mut Bytes, command: &[u8]) {
+    let text = String::from_utf8_lossy(&reply[1..]);
+    let Failure::Unavailable(reason) = Failure::from_text(text.trim_end_matches("\r\n")) else {
+        return;
+    };
+    let may_be_result = mutation::parse_header(command)
+        .is_none_or(|header| custom::may_return_any_error(header.id));
+    let reason = Unavailable::Other {
+        code: reason.code(),
+        message: reason.message(),
+        had_no_effect: reason.had_no_effect() && !may_be_result,
+    };
+    let mut tagged = Vec::new();
+    encode_unavailable(&reason, &mut tagged);
+    *reply = tagged.into();
+}
+
 /// Decodes a response into its log index and replies. Returns `None` if it is truncated.
 pub fn decode_replies(mut response: Bytes) -> Option<RemoteReplies> {
     let index = response.try_get_u64_le().ok()?;
@@ -223,8 +272,52 @@ mod tests {
         request.push(b"s", true, Protocol::Resp2);
         assert_eq!(
             &request.to_bytes()[..],
-            b"\x03\x03\0\0\0\x03\0\x01\x02\0\0\0WWrs"
+            b"\x07\x03\0\0\0\x03\0\x01\x02\0\0\0WWrs"
         );
+    }
+
+    /// Passes `reply` through a response, and returns what the sender makes of it.
+    fn round_trip(command: &str, reply: &str, tags_errors: bool) -> String {
+        let (id, mut encoded) = (
+            crate::command::by_name(command.as_bytes()).unwrap().id,
+            Vec::new(),
+        );
+        mutation::write_slices(&mut encoded, id, mutation::NO_SINGLE_SLOT, 0, &[b"k"]);
+        let mut response = vec![0; 8];
+        encode_reply(reply.as_bytes(), tags_errors, &mut response);
+        let mut reply = decode_replies(response.into()).unwrap().replies.remove(0);
+        assert!(tags_errors || !is_tagged(&reply) && reply.first() != Some(&TAG_RESULT));
+        decode_reply(&mut reply, &encoded);
+        String::from_utf8(reply.into()).unwrap()
+    }
+
+    #[test]
+    fn tagged_response_tells_results_from_refusals() {
+        for reply in [
+            "-BUSY a\r\n",
+            "RBUSY a\r\n",
+            "UUNCERTAIN a\r\n",
+            "-UNCERTAIN a\r\n",
+            "+OK\r\n",
+            "L",
+            "",
+        ] {
+            assert_eq!(round_trip("eval", reply, true), reply);
+        }
+    }
+
+    #[test]
+    fn error_of_an_earlier_release_is_a_refusal_only_if_no_script_can_have_returned_it() {
+        for (command, reply, decoded) in [
+            ("set", "RBUSY a\r\n", "RBUSY a\r\n"),
+            ("set", "UUNCERTAIN a\r\n", "UUNCERTAIN a\r\n"),
+            ("set", "-ERR a\r\n", "-ERR a\r\n"),
+            ("eval", "-BUSY a\r\n", "UBUSY a\r\n"),
+            ("eval", "RBUSY a\r\n", "UBUSY a\r\n"),
+            ("eval", "-LOCKED a\r\n", "-LOCKED a\r\n"),
+        ] {
+            assert_eq!(round_trip(command, reply, false), decoded);
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::base::limits::{DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::shard::Caller;
 
 use super::call_id::CallId;
-use super::remote::{Outcome, RemoteReplies, RemoteRequest};
+use super::remote::{Outcome, RemoteReplies, RemoteRequest, decode_reply};
 
 /// One or more commands that are sent, retried and failed together.
 pub trait CallItem {
@@ -280,12 +280,17 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
         for (at, item) in call.items.into_iter().enumerate() {
             let result = match &mut rest {
                 _ if is_retried(at) => ItemResult::Retry,
-                Some((index, rest)) => ItemResult::Replied {
-                    index: *index,
-                    replies: rest
-                        .split_off_mut(..item.commands().count())
-                        .unwrap_or_default(),
-                },
+                Some((index, rest)) => {
+                    let replies = rest.split_off_mut(..item.commands().count());
+                    let replies = replies.unwrap_or_default();
+                    for (reply, (_, command)) in replies.iter_mut().zip(item.commands()) {
+                        decode_reply(reply, command);
+                    }
+                    ItemResult::Replied {
+                        index: *index,
+                        replies,
+                    }
+                }
                 None => ItemResult::Uncertain,
             };
             on_item(&call.target, item, result);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::config::replace_file;
+use crate::client::fail_now;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{
     DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, acl_replies, load_acl_file, redact_rule,
@@ -115,7 +116,7 @@ pub(super) fn log_in(
     }
     if !engine.knows_users() {
         let flow = engine.postpone_until_users_known(client);
-        return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.users_unknown_error()))));
+        return Err(flow.unwrap_or_else(|| fail_now(client, engine.users_unknown_error())));
     }
     // Hash even for an unknown name, so that timing does not reveal which users exist.
     let password = Password::from_plaintext(password);

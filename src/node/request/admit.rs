@@ -16,7 +16,7 @@
 //!   for commands that need data.
 
 use crate::base::clock;
-use crate::base::error::{REMOVED_MESSAGE, Unavailable, WITHHELD_VOTE_MESSAGE};
+use crate::base::error::{ErrorCode, REMOVED_MESSAGE, Unavailable, WITHHELD_VOTE_MESSAGE};
 use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::slot_of;
 use crate::catalog::{SourcePhase, version};
@@ -28,6 +28,7 @@ use crate::command::{
     mutation, placement,
 };
 use crate::data::acl::Permission;
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
@@ -38,17 +39,16 @@ use super::witness::{CLUSTER_USERS_UNKNOWN, WitnessAccess};
 /// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
-const FULL_SYNC_IN_PROGRESS: Error =
-    Error::from_static("LOADING a full sync from the source is in progress");
+const FULL_SYNC_IN_PROGRESS: &str = "a full sync from the source is in progress";
 
 const NO_AUTH: Error = Error::from_static("NOAUTH Authentication required.");
 
 /// The error while this node does not know the cluster's users.
 const NO_USERS_YET: &str =
-    "LOADING this node has not heard from its cluster yet and does not know the ACL users";
+    "this node has not heard from its cluster yet and does not know the ACL users";
 
 /// The error for an authenticated user, while the node has neither a checkpoint nor a leader.
-const NO_DATA_YET: &str = "LOADING this node has not heard from its cluster since it started";
+const NO_DATA_YET: &str = "this node has not heard from its cluster since it started";
 
 impl Engine {
     /// Returns the resolved command if it may run now, or else the `Flow` that tells its connection to wait, continue
@@ -85,7 +85,7 @@ impl Engine {
 
     /// Replies with the error of [`Engine::check_access`], unless the request must wait for the users to be known.
     #[cold]
-    pub(super) fn deny_access(&mut self, client: &mut Client, error: Error) -> Flow {
+    pub(super) fn deny_access(&mut self, client: &mut Client, error: Failure) -> Flow {
         match self.postpone_until_users_known(client) {
             Some(flow) => flow,
             None => self.refuse(client, error),
@@ -127,7 +127,9 @@ impl Engine {
                 client.is_postponed = true;
                 return Err(Flow::Retry);
             }
-            WitnessAccess::Unknown => return Err(self.refuse(client, CLUSTER_USERS_UNKNOWN)),
+            WitnessAccess::Unknown => {
+                return Err(self.refuse(client, ErrorCode::Loading.with(CLUSTER_USERS_UNKNOWN)));
+            }
             WitnessAccess::Denied(error) => return Err(self.refuse(client, error)),
         }
         if let Some(error) = self.argument_limit_error(spec, args) {
@@ -153,8 +155,10 @@ impl Engine {
         if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
-        let refused = self.witness_error(spec, args);
-        if let Some(error) = refused.or_else(|| self.version_error(spec)) {
+        if let Some(reason) = self.witness_error(spec, args) {
+            return Err(self.refuse(client, reason));
+        }
+        if let Some(error) = self.version_error(spec) {
             return Err(self.refuse(client, error));
         }
         match self.leader_redirect_error(client, spec, args) {
@@ -213,15 +217,16 @@ impl Engine {
 
     /// The error for a write while the cluster replicates from an external server (`REPLICAOF`), or for a read during
     /// the full sync.
-    fn replica_mode_error(&self, spec: &Spec) -> Option<Error> {
+    fn replica_mode_error(&self, spec: &Spec) -> Option<Failure> {
         let phase = self.admission.source_phase()?;
         if spec.flags.has(Flags::WRITE) && !may_write_while_replicating(spec) {
             // A follower may not know yet that replication has ended, so it admits the write, which is checked again
             // when it is applied.
-            return self.is_leader_with_quorum().then_some(READ_ONLY);
+            return self.is_leader_with_quorum().then(|| READ_ONLY.into());
         }
         let reads_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
-        (phase == SourcePhase::Loading && reads_keys).then_some(FULL_SYNC_IN_PROGRESS)
+        (phase == SourcePhase::Loading && reads_keys)
+            .then(|| ErrorCode::Loading.with(FULL_SYNC_IN_PROGRESS).into())
     }
 
     fn is_command_paused(&self, client: &Client, spec: &Spec, args: Args<'_>) -> bool {
@@ -253,11 +258,11 @@ impl Engine {
     ///
     /// # Errors
     /// The version is below `required`, or this node does not know it yet.
-    pub(super) fn check_cluster_version(&self, name: &str, required: u16) -> Result<(), Error> {
+    pub(super) fn check_cluster_version(&self, name: &str, required: u16) -> Result<(), Failure> {
         match self.catalog.version() {
             version if version >= required => Ok(()),
-            _ if !self.catalog.is_initialized() => Err(self.loading_error(NO_DATA_YET)),
-            version => Err(version_too_low_error(name, required, version)),
+            _ if !self.catalog.is_initialized() => Err(self.loading_error(NO_DATA_YET).into()),
+            version => Err(version_too_low_error(name, required, version).into()),
         }
     }
 
@@ -269,7 +274,12 @@ impl Engine {
 
     /// The `MOVED` error of a follower in redirect mode, for a command with keys. Returns `None` while no leader is
     /// known: the command waits for a leader and is then forwarded.
-    fn leader_redirect_error(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Error> {
+    fn leader_redirect_error(
+        &self,
+        client: &Client,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Option<Unavailable> {
         if !self.admission.redirects() {
             return None;
         }
@@ -280,7 +290,7 @@ impl Engine {
             return None;
         }
         let slot = self.first_slot(spec, args)?;
-        Some(Error::new(format!("MOVED {slot} {leader}")))
+        Some(Unavailable::moved(slot, leader))
     }
 
     /// The slot of the first key that a command names.
@@ -293,18 +303,23 @@ impl Engine {
     }
 
     /// A witness's error for a command that needs replicated data.
-    fn witness_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+    fn witness_error(&self, spec: &Spec, args: Args<'_>) -> Option<Unavailable> {
         let needs_data = spec.route != Route::Session || !matches!(spec.keys, Keys::None);
         if !self.admission.is_witness() || !needs_data {
             return None;
         }
-        let reason = Unavailable::Witness;
-        let text = match (&self.status.leader_address, self.first_slot(spec, args)) {
-            (Some(leader), Some(slot)) => format!("MOVED {slot} {leader}"),
-            (Some(leader), None) => format!("{reason}: ask {leader}"),
-            (None, _) => format!("{reason}, and no leader is known"),
-        };
-        Some(Error::new(text))
+        let reason = Unavailable::Witness.message();
+        Some(
+            match (&self.status.leader_address, self.first_slot(spec, args)) {
+                (Some(leader), Some(slot)) => Unavailable::moved(slot, leader),
+                (Some(leader), None) => {
+                    ErrorCode::ClusterDown.with(format!("{reason}: ask {leader}"))
+                }
+                (None, _) => {
+                    ErrorCode::ClusterDown.with(format!("{reason}, and no leader is known"))
+                }
+            },
+        )
     }
 
     /// Closes a connection that sent HTTP, without a reply. A web page can make a browser send Redis commands in an
@@ -333,14 +348,14 @@ impl Engine {
         client: &mut Client,
         spec: &'static Spec,
         args: Args<'_>,
-    ) -> Option<Error> {
+    ) -> Option<Failure> {
         if client.session.login.user().is_none() {
             if !self.knows_users() {
                 // This node's copy of the users may be outdated. But if even that copy requires a password, reject the
                 // command.
                 let is_open = self.users.default_user().is_open() || spec.flags.has(Flags::NO_AUTH);
                 return (!is_open || !is_allowed_while_loading(spec))
-                    .then(|| self.users_unknown_error());
+                    .then(|| self.users_unknown_error().into());
             }
             if let Some(name) = client
                 .session
@@ -360,10 +375,10 @@ impl Engine {
         let login = &client.session.login;
         let user = login.user().filter(|_| !login.is_unrestricted())?;
         if login.needs_auth(user) {
-            return (!spec.flags.has(Flags::NO_AUTH)).then_some(NO_AUTH);
+            return (!spec.flags.has(Flags::NO_AUTH)).then(|| NO_AUTH.into());
         }
         let denied = match check_permission(user, spec, args) {
-            Ok(()) => return self.stale_script_error(client, spec),
+            Ok(()) => return self.stale_script_error(client, spec).map(Failure::from),
             Err(denied) => denied,
         };
         let user = user.clone();
@@ -376,7 +391,7 @@ impl Engine {
             client: client.client_list_line(),
         };
         self.outbox.record_denial(&mut self.metrics, refused);
-        Some(denied.error(&user, spec))
+        Some(denied.error(&user, spec).into())
     }
 
     /// Checks that the connection's user may read and write a key that no command names, and logs a denial.
@@ -406,7 +421,7 @@ impl Engine {
 
     /// Rejects a restricted user's read-only script if it would run on this node's outdated state after a restart. The
     /// shard would then check the script's commands against ACL rules older than the users saved on disk.
-    fn stale_script_error(&self, client: &Client, spec: &Spec) -> Option<Error> {
+    fn stale_script_error(&self, client: &Client, spec: &Spec) -> Option<Unavailable> {
         let is_script = spec.group == Group::Scripting && spec.route == Route::Read;
         let is_stale = is_script
             && self.user_source.saved_users().is_some()
@@ -451,13 +466,13 @@ impl Engine {
             || (self.config.lists_eventual(session.db) && runs_on_eventually_consistent_db(spec))
     }
 
-    pub(super) fn users_unknown_error(&self) -> Error {
+    pub(super) fn users_unknown_error(&self) -> Unavailable {
         self.loading_error(NO_USERS_YET)
     }
 
-    fn loading_error(&self, text: &str) -> Error {
-        Error::new(match self.status.degraded.are_votes_withheld {
-            _ if self.status.degraded.is_removed => format!("LOADING {REMOVED_MESSAGE}"),
+    fn loading_error(&self, text: &str) -> Unavailable {
+        ErrorCode::Loading.with(match self.status.degraded.are_votes_withheld {
+            _ if self.status.degraded.is_removed => REMOVED_MESSAGE.to_string(),
             true => format!("{text}: {WITHHELD_VOTE_MESSAGE}"),
             false => {
                 format!("{text}. See its log for the reason. To change its settings, restart it")
@@ -500,7 +515,8 @@ impl Engine {
                 self.outbox.record_denial(&mut self.metrics, refused);
                 denied.error_in_exec()
             });
-            if let Some(error) = error.or_else(|| self.stale_script_error(client, spec)) {
+            let stale = || Some(Failure::from(self.stale_script_error(client, spec)?).into_error());
+            if let Some(error) = error.or_else(stale) {
                 queued.clear();
                 let text = [error.0.as_bytes()];
                 mutation::write_slices(queued, ERROR_REPLY_ID, mutation::NO_SINGLE_SLOT, db, &text);

@@ -15,7 +15,8 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::client::{Client, Clients, Flow, Request, WaitHandle};
 use crate::command::{Route, mutation};
-use crate::net::resp::{Args, Error};
+use crate::net::resp::Args;
+use crate::net::resp::Failure;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::outbox::ShardHost;
@@ -224,7 +225,7 @@ impl Engine {
             self.hold_waiters_until_quorum();
         }
         let is_retryable = is_outage || matches!(reason, Unavailable::Busy(_));
-        let error = (!is_retryable).then(|| Error::new(reason.to_string()));
+        let error = (!is_retryable).then(|| reason.clone().into());
         self.with_shard_and_host(clients, |shard, host| {
             shard.on_retry_rejected(waiter, error, host)
         });
@@ -252,7 +253,7 @@ impl Engine {
     pub(in crate::node) fn resume_wait(
         &mut self,
         caller: &Caller,
-        (reason, error): (&Unavailable, &Error),
+        (reason, error): (&Unavailable, &Failure),
         clients: &mut impl Clients,
     ) -> bool {
         let pops = &mut self.outbox.pops;

@@ -166,7 +166,7 @@ pub(super) fn spawn_diff(
     rt::spawn(async move {
         let result = match rpc {
             Some(rpc) => rpc.digest_peers.clone().diff(keys_max, protocol).await,
-            None => Err(NO_PEER_PORT),
+            None => Err(NO_PEER_PORT.into()),
         };
         respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));
     });
@@ -223,13 +223,13 @@ pub(super) fn spawn_cluster_change(
     rt::spawn(async move {
         let result = match cluster {
             Some(cluster) => cluster.request_membership_change(&change).await,
-            None => Err(NO_PEER_PORT),
+            None => Err(NO_PEER_PORT.into()),
         };
         if let Err(error) = &result {
             tracing::info!(
                 "RAFT {} has failed: {}",
                 escape::line(&change),
-                escape::line(&error.0)
+                escape::line(&error.to_string())
             );
         }
         respond(CoreResponse::from_result(result));
@@ -263,7 +263,7 @@ pub(super) fn spawn_move_command(
     rt::spawn(async move {
         let result = match groups {
             Some(groups) => groups.run_move_command(command).await,
-            None => Err(NO_PEER_PORT),
+            None => Err(NO_PEER_PORT.into()),
         };
         respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));
     });
@@ -293,14 +293,14 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
         return Flow::Retry;
     }
     if engine.admission.is_witness() && !engine.answers_for_other_groups(client) {
-        return engine.refuse(client, Unavailable::Witness.into());
+        return engine.refuse(client, Unavailable::Witness);
     }
     let is_local_enough = engine.allows_local_reads(client)
         || engine
             .catalog
             .is_eventually_consistent(client.session.db.into());
     if !is_local_enough && !engine.catalog.is_initialized() {
-        return engine.refuse(client, Unavailable::Loading.into());
+        return engine.refuse(client, Unavailable::Loading);
     }
     // Leaders of earlier versions cannot scan a slot.
     let needs_leader = !is_local_enough

@@ -16,6 +16,7 @@ use crate::command::{EXEC_ID, built_in_command, by_id, latency, lua, memory};
 use crate::features::eventual::ReplicaStats;
 use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
 use crate::features::tracking::TrackingStats;
+use crate::net::resp::Failure;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode};
 use crate::node::cluster::raft_reply::{insert_sync_fields, raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
@@ -118,7 +119,7 @@ impl Engine {
         if let Some(error) = first_error(responses)
             && !matches!(gather.continuation, Continuation::Shutdown { .. })
         {
-            return Reply::Error(error);
+            return error.into_reply();
         }
         let total = sum_counts(responses);
         let snapshot = || self.merge_reports(responses);
@@ -230,11 +231,11 @@ impl Engine {
             None => {}
             Some(Ok(counts)) => snapshot.keyspace.clone_from(counts),
             Some(Err(error)) if sections == ["keyspace"] => {
-                return Reply::Error(self.refusal_error(&error.0));
+                return self.refusal_error(error.clone()).into_reply();
             }
             Some(Err(error)) => {
                 snapshot.keyspace.clear();
-                snapshot.keyspace_error = Some(error.0.to_string());
+                snapshot.keyspace_error = Some(error.to_string());
             }
         }
         Reply::Verbatim(metrics::render_info(sections, &snapshot))
@@ -484,9 +485,9 @@ fn fill_process_memory_info(memory: &mut MemoryInfo, peak_bytes: u64) {
 }
 
 /// The first error among the responses.
-fn first_error(responses: &[CoreResponse]) -> Option<Error> {
+fn first_error(responses: &[CoreResponse]) -> Option<Failure> {
     responses.iter().find_map(|response| match response {
-        CoreResponse::Done(Err(reason)) => Some(Error::new(format!("ERR {reason}"))),
+        CoreResponse::Done(Err(reason)) => Some(Error::new(format!("ERR {reason}")).into()),
         CoreResponse::Refused(error) => Some(error.clone()),
         _ => None,
     })

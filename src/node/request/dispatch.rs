@@ -11,6 +11,7 @@ use crate::command::{
 };
 use crate::data::keyspace::Hash64;
 use crate::features::tracking::clear_caching_override;
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, CommandCost, Error, Protocol};
 use crate::node::core::command_log::Sender;
 use crate::node::core::engine::Engine;
@@ -291,7 +292,11 @@ impl Engine {
     }
 
     /// Replies with an error, and marks an open transaction as failed.
-    pub(in crate::node) fn refuse(&mut self, client: &mut Client, error: Error) -> Flow {
+    pub(in crate::node) fn refuse(
+        &mut self,
+        client: &mut Client,
+        error: impl Into<Failure>,
+    ) -> Flow {
         if let Some(transaction) = &mut client.session.transaction {
             transaction.has_queue_error = true;
         }

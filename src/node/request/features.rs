@@ -88,7 +88,7 @@ fn subscribe(
     kind: SubscriptionKind,
 ) -> Flow {
     if engine.is_quarantined() {
-        return engine.refuse(client, Unavailable::Diverged.into());
+        return engine.refuse(client, Unavailable::Diverged);
     }
     let mut names = request.args.iter_from(1);
     if client.is_idle()

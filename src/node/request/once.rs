@@ -9,6 +9,7 @@ use crate::command::{
     decode_queued_command, mutation, placement, resolve,
 };
 use crate::features::pubsub::Scripts;
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, Error, OwnedArgs};
 use crate::node::core::engine::Engine;
 
@@ -41,11 +42,11 @@ impl Engine {
         if let Some(error) = self.check_access(client, spec, args) {
             return self.deny_access(client, error);
         }
-        let checked = self
-            .check_once(client, once)
-            .and_then(|()| self.version_error(spec).map_or(Ok(()), Err))
-            .and_then(|()| once.check_command(spec, args))
-            .and_then(|()| check_single_command_once(spec, args));
+        let checked = self.check_once(client, once).and_then(|()| {
+            self.version_error(spec).map_or(Ok(()), Err)?;
+            once.check_command(spec, args)?;
+            Ok(check_single_command_once(spec, args)?)
+        });
         if let Err(error) = checked {
             return self.refuse(client, error);
         }
@@ -90,7 +91,7 @@ impl Engine {
         client: &Client,
         once: Once<'_>,
         transaction: &Transaction,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Failure> {
         self.check_once(client, once)?;
         let mut spans = Vec::new();
         for queued in &transaction.queued_commands {
@@ -98,15 +99,18 @@ impl Engine {
                 once.check_command(spec, args)?;
             }
         }
-        transaction.has_writes.then_some(()).ok_or(ONCE_NEEDS_WRITE)
+        transaction
+            .has_writes
+            .then_some(())
+            .ok_or(ONCE_NEEDS_WRITE.into())
     }
 
     /// Checks what `ONCE` needs whatever the command: access to the receipt, a cluster version and a log.
-    fn check_once(&mut self, client: &Client, once: Once<'_>) -> Result<(), Error> {
+    fn check_once(&mut self, client: &Client, once: Once<'_>) -> Result<(), Failure> {
         self.check_key_access(client, once.key)?;
         self.check_cluster_version("ONCE", ONCE_SPEC.version)?;
         match self.eventual.is_eventually_consistent(client.session.db) {
-            true => Err(EVENTUAL_UNSUPPORTED),
+            true => Err(EVENTUAL_UNSUPPORTED.into()),
             false => Ok(()),
         }
     }

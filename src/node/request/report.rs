@@ -7,12 +7,10 @@ use futures::future::{OptionFuture, join};
 
 use crate::base::clock;
 use crate::base::config::Logging;
-use crate::base::error::Unavailable;
 use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
 use crate::client::{Clients, INTERNAL_CLIENT};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
-use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultGuarantees, Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::core::slot_scan::SlotScan;
@@ -188,7 +186,7 @@ impl Engine {
                 match self.outbox.costs.change_hot_keys(change, at) {
                     Ok(true) => CoreResponse::Done(Ok(())),
                     Ok(false) => CoreResponse::Unchanged,
-                    Err(error) => CoreResponse::Refused(error),
+                    Err(error) => CoreResponse::refused(error),
                 }
             }
             CoreRequest::ResetLatencies(names) => {
@@ -363,7 +361,7 @@ impl Engine {
             CoreRequest::Sync(request) => {
                 let psync = &self.outbox.psync;
                 let started = psync.start_sync(request, raft, &self.catalog, self.now_ms);
-                respond(started.map_or_else(CoreResponse::Refused, CoreResponse::Sync));
+                respond(started.map_or_else(CoreResponse::refused, CoreResponse::Sync));
             }
             CoreRequest::CancelCheckpoint => respond(match raft.cancel_save() {
                 Ok(status) => CoreResponse::Status(status),
@@ -378,11 +376,5 @@ impl Engine {
             }),
             _ => {}
         }
-    }
-}
-
-impl From<Unavailable> for Error {
-    fn from(reason: Unavailable) -> Error {
-        Error::new(reason.to_string())
     }
 }

@@ -3,6 +3,7 @@
 //! of one group runs all cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
 use crate::base::config::Durability;
+use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, encode_client_command};
@@ -13,7 +14,8 @@ use crate::command::{
     is_replicaof_command, mutation, placement_error, placement_in_scope, transaction_args,
 };
 use crate::features::pubsub::Scripts;
-use crate::net::resp::{Args, Error};
+use crate::net::resp::Args;
+use crate::net::resp::Failure;
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
 use crate::shard::{Caller, ForwardedCommand};
@@ -83,12 +85,12 @@ impl Engine {
     }
 
     /// The error, such as `MOVED`, for a command that this group cannot run; `None` if the command should be forwarded.
-    pub(super) fn routing_error(&self, client: &Client, target: Placement) -> Option<Error> {
+    pub(super) fn routing_error(&self, client: &Client, target: Placement) -> Option<Failure> {
         let Placement::Slot(slot) = target else {
             return target
                 .in_scope(self.has_cluster_scope(client))
                 .is_unroutable()
-                .then(|| placement_error(target, self.catalog.is_cluster_scope()));
+                .then(|| placement_error(target, self.catalog.is_cluster_scope()).into());
         };
         if !self.admission.redirects() || self.has_cluster_scope(client) {
             return None;
@@ -97,7 +99,7 @@ impl Engine {
         // its limit on redirections.
         let (group, leader) = self.outbox.routing.routes.lookup(slot)?;
         let leader = leader.filter(|_| group != self.catalog.group_id())?;
-        Some(Error::new(format!("MOVED {slot} {leader}")))
+        Some(Unavailable::moved(slot, leader).into())
     }
 
     /// Whether a connection has to wait before it forwards another command.

@@ -9,8 +9,8 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::ScopeMessage;
 use crate::node::core::routing_state::StreamStatus;
 use crate::node::core::scatter_gather::CoreResponse;
-use crate::node::groups::NO_PEER_PORT_ERROR;
 use crate::node::groups::events::EventKind;
+use crate::node::groups::no_peer_port;
 use crate::node::raft_core::RaftCore;
 use crate::rt;
 
@@ -81,7 +81,7 @@ pub(super) fn spawn_key_count(
     rt::spawn(async move {
         respond(CoreResponse::KeyCounts(match groups {
             Some(groups) => groups.count_keys(may_wait).await,
-            None => Err(Error::from_static(NO_PEER_PORT_ERROR)),
+            None => Err(no_peer_port().into()),
         }));
     });
 }

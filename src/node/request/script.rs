@@ -6,9 +6,11 @@ use futures::future::OptionFuture;
 use crate::base::config::Durability;
 use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
 use crate::catalog::version;
+use crate::client::fail_now;
 use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, reply_now};
 use crate::command::session::ReplyMode;
 use crate::command::{Spec, runs_script, script_fingerprint};
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, Error, OwnedArgs, Reply};
 use crate::node::core::busy_core::is_refused_while_busy;
 use crate::node::core::engine::Engine;
@@ -42,7 +44,10 @@ fn kill(engine: &mut Engine, client: &mut Client, id: u64, is_function: bool) ->
             let query = CoreRequest::KillPeerScripts { is_function };
             engine.query_raft_core(client, id, query, Continuation::Done)
         }
-        outcome => reply_now(client, outcome.into_result(is_function).map(|()| Reply::Ok)),
+        outcome => match outcome.into_result(is_function) {
+            Ok(()) => reply_now(client, Ok(Reply::Ok)),
+            Err(failure) => fail_now(client, failure),
+        },
     }
 }
 
@@ -125,7 +130,7 @@ impl Engine {
         client: &Client,
         spec: &Spec,
         args: Args<'_>,
-    ) -> Option<Error> {
+    ) -> Option<Failure> {
         let scripts = &self.outbox.scripts;
         if is_refused_while_busy(&client.session, spec) {
             let is_leader_overdue =
@@ -136,11 +141,11 @@ impl Engine {
                 .busy_error()
                 .or(on_leader.then(|| busy_error(false)))
             {
-                return Some(error);
+                return Some(error.into());
             }
         }
         let may_be_refused = runs_script(spec) && scripts.watch.has_refused_scripts();
         let fingerprint = may_be_refused.then(|| script_fingerprint(&self.catalog, args))?;
-        scripts.watch.refusal(fingerprint)
+        scripts.watch.refusal(fingerprint).map(Failure::from)
     }
 }

@@ -6,6 +6,7 @@
 //!   former leader closes the connections that Sentinels may have sent to it, each when it would first get `-MOVED`.
 //! - Such a close is safe to retry after: every request that has run gets its reply first.
 
+use crate::base::error::Unavailable;
 use crate::base::limits::REDIRECT_IGNORED_MS;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{Library, Link};
@@ -102,7 +103,11 @@ pub(super) fn fetch_view(engine: &mut Engine, waited: &Gather, query: SentinelQu
 impl Engine {
     /// Sends a follower's client to the leader: with the error `moved`, or by closing its connection if it may be a
     /// Sentinel client. Returns `Ok` if the request is to be forwarded first.
-    pub(super) fn send_to_leader(&mut self, client: &mut Client, moved: Error) -> Result<(), Flow> {
+    pub(super) fn send_to_leader(
+        &mut self,
+        client: &mut Client,
+        moved: Unavailable,
+    ) -> Result<(), Flow> {
         let session = &client.session;
         // A Sentinel names the leader of one Raft group, so it is of no use in a partitioned cluster.
         if session.link == Link::Local

@@ -27,6 +27,7 @@ use crate::command::{
 };
 use crate::features::eventual::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED};
 use crate::features::pubsub::Scripts;
+use crate::net::resp::Failure;
 use crate::net::resp::{Args, CommandCost, Error, OwnedArgs, Reply, parse_first_line, reply_len};
 use crate::node::core::engine::Engine;
 use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
@@ -355,16 +356,16 @@ impl Engine {
         transaction: &Transaction,
         target: Placement,
         options: WithOptions<'_>,
-    ) -> Option<Error> {
+    ) -> Option<Failure> {
         if transaction.has_queue_error {
             let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Some(Error::from_static(text));
+            return Some(Error::from_static(text).into());
         }
-        let discarded = Error::discarding_transaction;
+        let discarded = |error: Error| Failure::from(error.discarding_transaction());
         if let Some(once) = options.once
             && let Err(error) = self.check_transaction_once(client, once, transaction)
         {
-            return Some(discarded(error));
+            return Some(discarded(error.into_error()));
         }
         if options.durability.is_some() && self.eventual.is_eventually_consistent(client.session.db)
         {

@@ -32,9 +32,8 @@ const CLUSTER_USERS_WITHHELD: Error = Error::from_static(
     "NOPERM this witness cannot check the cluster's users until the leader is upgraded: send the command to another node",
 );
 
-pub(super) const CLUSTER_USERS_UNKNOWN: Error = Error::from_static(
-    "LOADING this witness has not heard from a leader yet and does not know the cluster's users",
-);
+pub(super) const CLUSTER_USERS_UNKNOWN: &str =
+    "this witness has not heard from a leader yet and does not know the cluster's users";
 
 pub(super) enum WitnessAccess {
     Granted,

@@ -112,7 +112,7 @@ impl Engine {
         }
         let level = self.write_durability(command, durability);
         let Some(needs_all_voters) = self.prepare_batch(level) else {
-            client.reply_error(Unavailable::NoReplicas.into());
+            client.reply_error(Unavailable::NoReplicas);
             return None;
         };
         client.last_write_batch = self.writes.batch_number();

@@ -14,8 +14,10 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft::metrics::RaftMetrics;
 use openraft::{AsyncRuntime, ChangeMembers};
 
+use crate::base::error::ErrorCode;
 use crate::base::error::Unavailable;
 use crate::base::limits::{LEARNER_CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
+use crate::net::resp::{self, Failure};
 use crate::raft::peers::SendWatermark;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, TypeConfig};
@@ -36,10 +38,18 @@ pub enum MembershipChangeError {
 
 impl fmt::Display for MembershipChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MembershipChangeError::Invalid(reason) => write!(f, "ERR {reason}"),
-            MembershipChangeError::Timeout(reason) => write!(f, "TRYAGAIN {reason}"),
-            MembershipChangeError::Unavailable(reason) => reason.fmt(f),
+        Failure::from(self.clone()).fmt(f)
+    }
+}
+
+impl From<MembershipChangeError> for Failure {
+    fn from(error: MembershipChangeError) -> Failure {
+        match error {
+            MembershipChangeError::Invalid(reason) => {
+                resp::Error::new(format!("ERR {reason}")).into()
+            }
+            MembershipChangeError::Timeout(reason) => ErrorCode::TryAgain.with(reason).into(),
+            MembershipChangeError::Unavailable(reason) => reason.into(),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::base::config::{Consistency, Durability};
+use crate::base::error::ErrorCode;
 use crate::base::sync::{Mutex, block_on};
 use crate::command::resolve_by_original_name;
 
@@ -184,16 +185,15 @@ impl fmt::Debug for Call {
     }
 }
 
-/// Parses the core's encoded reply.
+/// Parses a command's encoded result.
 fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
     match parse(&bytes) {
-        Some(Reply::Error(text)) => Err(Error::from_reply(text)),
+        Some(Reply::Error(text)) => Err(Error::from_result(text)),
         Some(reply) => Ok(reply),
         None => {
             let preview = bytes[..bytes.len().min(64)].escape_ascii();
-            Err(Error::Uncertain(format!(
-                "UNCERTAIN an unreadable reply: {preview}"
-            )))
+            let reason = ErrorCode::Uncertain.with(format!("an unreadable reply: {preview}"));
+            Err(Error::from_unavailable(&reason))
         }
     }
 }

@@ -6,13 +6,14 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
+use crate::base::error::Unavailable;
 use crate::base::limits::{
     INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX,
     SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::client::{Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
-use crate::net::resp::{Protocol, reply_len};
+use crate::net::resp::{Protocol, decode_unavailable, remove_tags};
 use crate::node::{Engine, Frontend, ResolvedCommand};
 use crate::rt::Ring;
 use crate::server::socket::SharedClients;
@@ -141,6 +142,7 @@ impl CallSlots {
         (slot.is_used, slot.session, slot.client.last_write_batch) = (true, session, 0);
         slot.client.forwarding.write_positions.clear();
         slot.client.backlog = Backlog::default();
+        slot.client.keeps_error_tags = true;
         slot.client.session = Session {
             // A standalone call gets no `CLIENT ID`, because no command can refer to it.
             id: session.map_or(0, |_| self.shared.next_client_id()),
@@ -311,10 +313,15 @@ impl CallSlots {
         slot.dirty = false;
         let mut out = std::mem::take(&mut slot.client.out);
         let mut offset = 0;
-        while let Some(length) = reply_len(&out[offset..])
+        while !slot.in_flight.is_empty()
+            && let unavailable = decode_unavailable(&out[offset..])
+            && let Some(length) = remove_tags(&mut out[offset..])
             && let Some(call) = slot.in_flight.pop_front()
         {
-            if length == out.len() {
+            if let Some(reason) = unavailable {
+                call.complete(Err(Error::from_unavailable(&reason)));
+                offset += length;
+            } else if length == out.len() {
                 call.complete(Ok(std::mem::take(&mut out)));
             } else {
                 call.complete(Ok(out[offset..offset + length].to_vec()));
@@ -428,8 +435,8 @@ impl CallSink for CallSlots {
         let id = match self.sessions.get(&session_id) {
             Some(id) => *id,
             None if self.sessions.len() >= INPROCESS_SESSIONS_MAX => {
-                let text = "BUSY too many sessions";
-                return dequeued.call.complete(Err(Error::Unavailable(text.into())));
+                let error = Error::from_unavailable(&Unavailable::Busy("too many sessions"));
+                return dequeued.call.complete(Err(error));
             }
             None => {
                 let proxied = dequeued.request.remote_address.as_deref();

@@ -2,10 +2,13 @@
 
 use std::fmt;
 
+use crate::base::error::{ErrorCode, Unavailable};
+
 /// The error of a call. Each variant holds the message that a Redis client would see, starting with the error code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Error {
-    /// The command's error reply (`WRONGTYPE ..`, `ERR syntax error`), from validating or executing it.
+    /// The command's error reply (`WRONGTYPE ..`, `ERR syntax error`), from validating or executing it. An error that a
+    /// script returns is of this kind, whatever its code.
     Command(String),
     /// The command was not executed: there is no leader or quorum, or too many requests are in flight. Safe to retry.
     Unavailable(String),
@@ -30,35 +33,48 @@ impl Error {
     /// Whether the command is known not to have been executed, because of the node's state, so that it may be sent again.
     pub fn is_safe_to_retry(&self) -> bool {
         match self {
-            Error::Command(text) => text.starts_with("NOREPLICAS ") || text.starts_with("LOADING "),
-            // A write that was in flight during an I/O error may be in the log.
-            Error::Unavailable(text) => !text.starts_with("MISCONF the log cannot be written"),
+            Error::Command(text) => is_no_replicas(text),
+            Error::Unavailable(_) | Error::Stopped(_) => true,
             Error::Uncertain(_) => false,
-            Error::Stopped(_) => true,
         }
     }
 
-    /// Classifies an error reply by its code.
-    pub(crate) fn from_reply(text: String) -> Error {
-        match text.split(' ').next().unwrap_or_default() {
-            "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" | "BUSY" | "MOVED" | "MISCONF" => {
-                Error::Unavailable(text)
-            }
-            "UNCERTAIN" => Error::Uncertain(text),
-            "SHUTDOWN" => Error::Stopped(text),
-            _ => Error::Command(text),
+    /// The error for a refusal or an unknown outcome.
+    pub(crate) fn from_unavailable(reason: &Unavailable) -> Error {
+        let text = reason.to_string();
+        match reason.code() {
+            _ if !reason.had_no_effect() => Error::Uncertain(text),
+            ErrorCode::Shutdown => Error::Stopped(text),
+            // Applications match this refusal as a `Command`.
+            ErrorCode::NoReplicas => Error::Command(text),
+            _ => Error::Unavailable(text),
+        }
+    }
+
+    /// The error that a command has returned as its result.
+    pub(crate) fn from_result(text: String) -> Error {
+        match is_no_replicas(&text) {
+            // As a `Command`, a script's copy of this text would count as safe to retry.
+            true => Error::Uncertain(text),
+            false => Error::Command(text),
         }
     }
 
     /// The error for a call that was not dispatched before shutdown.
     pub(crate) fn stopped() -> Error {
-        Error::from_reply(crate::base::error::Unavailable::Stopping.to_string())
+        Error::from_unavailable(&Unavailable::Stopping)
     }
 
     /// The error for a call that was in flight when its event-loop thread exited.
     pub(crate) fn stopped_in_flight() -> Error {
-        Error::Uncertain("UNCERTAIN the node stopped while the command was in flight".into())
+        let reason = ErrorCode::Uncertain.with("the node stopped while the command was in flight");
+        Error::from_unavailable(&reason)
     }
+}
+
+/// Whether `text` is that of the only refusal that is an [`Error::Command`].
+fn is_no_replicas(text: &str) -> bool {
+    ErrorCode::split(text) == Some((ErrorCode::NoReplicas, &Unavailable::NoReplicas.message()))
 }
 
 impl fmt::Display for Error {
@@ -75,7 +91,7 @@ mod tests {
     use crate::base::error::Unavailable::*;
 
     #[test]
-    fn a_refusal_is_safe_to_retry_exactly_if_it_had_no_effect() {
+    fn a_refusal_is_safe_to_retry_exactly_if_it_had_no_effect_and_a_result_never() {
         let not_leader = NotLeader {
             leader: 1,
             address: "a".into(),
@@ -95,9 +111,10 @@ mod tests {
             Poisoned("EIO".into()),
             DiskFull("ENOSPC".into()),
         ]) {
-            let error = Error::from_reply(refusal.to_string());
+            assert!(!Error::from_result(refusal.to_string()).is_safe_to_retry());
+            let error = Error::from_unavailable(&refusal);
             assert_eq!(error.is_safe_to_retry(), refusal.had_no_effect(), "{error}");
         }
-        assert!(!Error::from_reply("ERR syntax error".into()).is_safe_to_retry());
+        assert!(!Error::from_result("ERR syntax error".into()).is_safe_to_retry());
     }
 }

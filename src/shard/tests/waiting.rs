@@ -9,7 +9,7 @@ use crate::command::golden::grammar::with_args;
 use crate::command::{Listener, Rng, Spec, by_name, mutation};
 use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::{Digest, ValueRef};
-use crate::net::resp::{Args, Error, Protocol, Reply};
+use crate::net::resp::{Args, Protocol, Reply};
 use crate::shard::{
     BatchOrigin, Caller, DeliveredBatch, Delivery, Host, Shard, ShardMessage, UnblockReason,
     WaiterId,
@@ -195,7 +195,7 @@ impl Node {
     fn propose_retries(&mut self, is_paused: bool) {
         for shard in 0..self.shards.len() {
             while let Some(retry) = self.shards[shard].next_retry(is_paused) {
-                let error = Error::from_static("UNCERTAIN");
+                let error = crate::base::error::Unavailable::Uncertain.into();
                 match self.rng.below(8) {
                     0 => self.with_shard(shard, |one, host| {
                         one.on_retry_rejected(retry.waiter, None, host)

@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 
-use crate::net::resp::{Error, encode_error};
+use crate::base::error::Unavailable;
+use crate::net::resp::encode_unavailable;
 use crate::shard::delivery::{Caller, CommandId};
 
 use super::HoldId;
@@ -74,11 +75,11 @@ impl Holds {
     }
 
     /// Replaces the reply that the hold `id` delays with `error`.
-    pub fn replace_reply_with_error(&mut self, id: CommandId, error: &Error) {
+    pub fn replace_reply_with_error(&mut self, id: CommandId, error: &Unavailable) {
         let hold = self.0.get_mut(&id);
         if let Some(OnRelease::Reply(reply)) = hold.and_then(|hold| hold.on_release.as_mut()) {
             reply.bytes.clear();
-            encode_error(error, &mut reply.bytes);
+            encode_unavailable(error, &mut reply.bytes);
         }
     }
 }

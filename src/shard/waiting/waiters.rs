@@ -5,10 +5,11 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use crate::base::config::Durability;
+use crate::base::error::Unavailable;
 use crate::base::shrink::ShrinkIfSparse;
 use crate::base::slot::Placement;
 use crate::command::{Route, Spec};
-use crate::net::resp::{Error, Reply};
+use crate::net::resp::{Error, Failure, Reply};
 use crate::shard::delivery::{Caller, WaiterId};
 
 use super::{HoldId, Key, WaitQueueEntry};
@@ -22,7 +23,7 @@ pub struct Waiter {
     /// The command to retry, in the encoding that the Raft log uses for commands (`command::mutation`).
     pub command: Arc<[u8]>,
     /// Set while an outage has kept a read from running; see `ResumedWait::read_error`.
-    pub read_error: Option<Error>,
+    pub read_error: Option<Failure>,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
     /// See [`WaitQueueEntry::min_idle_ms`].
@@ -47,7 +48,7 @@ pub struct Waiter {
     /// this shard has applied the retry.
     pub pending_acks: isize,
     /// With durability `all`: the error to reply with if a retry may not be on every voter's disk.
-    pub ack_error: Option<Error>,
+    pub ack_error: Option<Unavailable>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +69,7 @@ pub enum UnblockReason {
     /// The client has disconnected, and gets no reply.
     Disconnected,
     /// The command cannot run, or its outcome is unknown.
-    Failed(Error),
+    Failed(Failure),
     /// Another Raft group now serves the command's keys.
     Moved(Placement),
     /// As `Moved`, under `keyspace-scope cluster`: the wait continues outside the shards.
@@ -90,7 +91,7 @@ impl UnblockReason {
         match self {
             UnblockReason::TimedOut | UnblockReason::Unblocked(false, _) => Some(Reply::NullArray),
             UnblockReason::Unblocked(true, _) => Some(Reply::Error(CLIENT_UNBLOCK_ERROR)),
-            UnblockReason::Failed(error) => Some(Reply::Error(error.clone())),
+            UnblockReason::Failed(error) => Some(error.clone().into_reply()),
             UnblockReason::Disconnected | UnblockReason::HandedBack | UnblockReason::Moved(_) => {
                 None
             }
@@ -188,7 +189,7 @@ impl Waiters {
         if let Some(waiter) = self.by_id.get_mut(&id) {
             waiter
                 .unblock_reason
-                .get_or_insert(UnblockReason::Failed(error));
+                .get_or_insert(UnblockReason::Failed(error.into()));
         }
     }
 

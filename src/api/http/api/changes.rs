@@ -18,6 +18,7 @@ use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, may_access};
+use crate::base::error::ErrorCode;
 use crate::command::built_in_command;
 use crate::command::session::TOOL_CLIENT_NAME;
 use crate::data::acl::User;
@@ -65,9 +66,7 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
             return Err(error.with_header(FIRST_INDEX_HEADER, &gap.first.to_string()));
         }
         None => {
-            return Err(HttpError::from_resp_error(
-                "SHUTDOWN the node is shutting down".into(),
-            ));
+            return Err(ErrorCode::Shutdown.with("the node is shutting down").into());
         }
     };
     let current_user = session.user_lookup();

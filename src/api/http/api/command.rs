@@ -14,6 +14,8 @@ use crate::api::http::limits::{
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::{HttpSession, TransactionCommand};
+use crate::base::error::ErrorCode;
+use crate::command::custom::may_return_any_error;
 use crate::command::{Flags, by_name, check_single_command_once, check_supports_once, resolve};
 use crate::net::resp::{self, OwnedArgs};
 
@@ -109,7 +111,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
             return Err(HttpError::bad_request(text));
         }
         Some(header) => {
-            let refused = |error: resp::Error| HttpError::from_resp_error(error.0.into_owned());
+            let refused = |error: resp::Error| HttpError::from_result(error.0.into_owned());
             Some(session.receipt_key(header, commands.check_once().map_err(refused)?))
         }
         None => None,
@@ -122,7 +124,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
     };
     let text = match &commands {
         Commands::One(command) => {
-            let reply = match &receipt {
+            let result = match &receipt {
                 // As a transaction, so that the user's ACL applies to the command but not to the receipt.
                 Some(receipt) => {
                     let steps = commands.steps();
@@ -131,11 +133,15 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
                         .await?
                         .pop()
                     {
-                        Some(Reply::Error(text)) => return Err(HttpError::from_resp_error(text)),
-                        reply => reply.unwrap_or(Reply::Nil),
+                        Some(Reply::Error(text)) => Err(Error::from_result(text)),
+                        reply => Ok(reply.unwrap_or(Reply::Nil)),
                     }
                 }
-                None => session.execute(command).await?,
+                None => session.execute(command).await,
+            };
+            let reply = match result {
+                Ok(reply) => reply,
+                Err(error) => return Err(command_error(&session, command, error).await),
             };
             json!({ "result": json::from_reply(reply) }).to_string()
         }
@@ -154,12 +160,25 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
         .body_budget
         .reserve(text.len())
         .ok_or_else(|| {
-            let text =
-                "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
-            HttpError::from_resp_error(text.into())
+            ErrorCode::Uncertain
+                .with("the command ran, but its reply exceeds the free HTTP buffer memory")
         })?;
     let text = ResponseBody::with_reservation(text.into_bytes(), reservation)?;
     Ok(ok_response("application/json", text))
+}
+
+/// The response to a failed command. Status 401 would make the client repeat a script that has returned `NOAUTH`.
+async fn command_error(session: &HttpSession<'_>, command: &Command, error: Error) -> HttpError {
+    let response = HttpError::from(error.clone());
+    let may_be_from_script = by_name(&command[0])
+        .is_some_and(|spec| spec.name == "with" || may_return_any_error(spec.id));
+    if response.status == StatusCode::UNAUTHORIZED
+        && may_be_from_script
+        && session.check_authenticated().await.is_ok()
+    {
+        return HttpError::bad_request(error.text());
+    }
+    response
 }
 
 /// Executes commands in order, until their replies reach the body size limit.
@@ -181,7 +200,7 @@ async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String
     }
     let skipped = "ERR not executed: the replies to the preceding commands are too large";
     for _ in remaining {
-        text += &format!(",{}", HttpError::from_resp_error(skipped.into()).json());
+        text += &format!(",{}", HttpError::from_result(skipped.into()).json());
     }
     format!("[{}]", &text[1..])
 }
@@ -189,7 +208,7 @@ async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String
 /// Converts one reply of a pipeline or transaction to a JSON result or error object.
 fn result_json(reply: Result<Reply, Error>) -> Value {
     match reply {
-        Ok(Reply::Error(text)) => HttpError::from_resp_error(text).json(),
+        Ok(Reply::Error(text)) => HttpError::from_result(text).json(),
         Ok(reply) => json!({ "result": json::from_reply(reply) }),
         Err(error) => HttpError::from(error).json(),
     }

@@ -171,7 +171,7 @@ async fn read_value(
     let [value, version, ttl] =
         <[Reply; 3]>::try_from(replies).unwrap_or([Reply::Nil, Reply::Nil, Reply::Nil]);
     if let Reply::Error(text) = value {
-        return Err(HttpError::from_resp_error(text));
+        return Err(HttpError::from_result(text));
     }
     conditions.check_if_match(version.as_int())?;
     let (Reply::Bytes(bytes), Some(version)) = (value, version.as_int()) else {
@@ -239,7 +239,7 @@ async fn write_if_preconditions_hold(
         .await?
         .ok_or_else(precondition_failed)?;
     if let Some(Reply::Error(text)) = replies.get(1) {
-        return Err(HttpError::from_resp_error(text.clone()));
+        return Err(HttpError::from_result(text.clone()));
     }
     let existed = replies.first().and_then(Reply::as_int) == Some(1);
     let mut headers = HeaderMap::new();

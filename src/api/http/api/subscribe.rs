@@ -19,6 +19,8 @@ use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::HttpSession;
+use crate::base::error::ErrorCode;
+use crate::net::resp::Failure;
 use crate::net::resp::reply_len;
 use crate::server::inprocess::parse;
 
@@ -47,7 +49,7 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
         std::iter::once(name).chain(names).collect()
     });
     let failed = |error: io::Error| {
-        HttpError::from_resp_error(format!("BUSY cannot open a connection: {error}"))
+        HttpError::from(ErrorCode::Busy.with(format!("cannot open a connection: {error}")))
     };
     let socket = session
         .connect(&commands.collect::<Vec<_>>())
@@ -60,12 +62,12 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     };
     for _ in 0..session.auth_reply_count() + channels.len() + patterns.len() {
         match poll_fn(|context| subscriber.poll_message(context)).await {
-            Some(Reply::Error(text)) => return Err(HttpError::from_resp_error(text)),
+            Some(Reply::Error(text)) => return Err(Failure::from_text(&text).into()),
             Some(_) => {}
             None => {
-                return Err(HttpError::from_resp_error(
-                    "SHUTDOWN the node closed the connection".into(),
-                ));
+                return Err(ErrorCode::Shutdown
+                    .with("the node closed the connection")
+                    .into());
             }
         }
     }

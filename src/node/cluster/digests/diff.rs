@@ -13,9 +13,11 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
+use crate::base::error::ErrorCode;
 use crate::base::error::Unavailable;
 use crate::base::limits::DIGEST_ENTRY_TIMEOUT_MS;
 use crate::data::keyspace::{DigestRequest, KeyDigest, ScanOrderRange};
+use crate::net::resp::Failure;
 use crate::net::resp::{Error, Protocol, Reply, encode, translate};
 use crate::node::cluster::reply::{bulk_string, map_reply};
 use crate::raft::PeerCall;
@@ -44,7 +46,7 @@ impl DigestPeers {
         self: Rc<Self>,
         keys_max: u64,
         protocol: Protocol,
-    ) -> Result<Reply<'static>, Error> {
+    ) -> Result<Reply<'static>, Failure> {
         let request = [&[PeerCall::DiffKeys as u8][..], &keys_max.to_le_bytes()].concat();
         let response = match self.group.status() {
             status if status.is_leader => self.handle_diff(request.into()).await,
@@ -56,13 +58,17 @@ impl DigestPeers {
                     .transport
                     .call(&leader.ok_or(Unavailable::NoLeader)?, request.into());
                 response.await.map_err(|error| {
-                    Error::new(format!("TRYAGAIN cannot ask the leader: {error}"))
+                    ErrorCode::TryAgain.with(format!("cannot ask the leader: {error}"))
                 })?
             }
         };
         match parse_ok(&response) {
             Some(reply) => Ok(Reply::Raw(translate(reply, protocol).into())),
-            None => Err(parse_error(&response).map_or(Unavailable::NoLeader.into(), Error::new)),
+            None => Err(
+                parse_error(&response).map_or(Unavailable::NoLeader.into(), |text| {
+                    Failure::from_text(&text)
+                }),
+            ),
         }
     }
 
@@ -71,12 +77,12 @@ impl DigestPeers {
             return error("truncated request");
         };
         if self.is_diff_running.replace(true) {
-            return error("BUSY another RAFT DIFF is running");
+            return error(&Unavailable::Busy("another RAFT DIFF is running").to_string());
         }
         let result = self.diff_as_leader(keys_max as usize).await;
         self.is_diff_running.set(false);
         result.map_or_else(
-            |reason| error(&reason.0),
+            |reason| error(&reason.to_string()),
             |reply| {
                 let mut response = vec![OK];
                 encode(&reply, Protocol::Resp3, &mut response);
@@ -85,7 +91,7 @@ impl DigestPeers {
         )
     }
 
-    async fn diff_as_leader(&self, keys_max: usize) -> Result<Reply<'static>, Error> {
+    async fn diff_as_leader(&self, keys_max: usize) -> Result<Reply<'static>, Failure> {
         let state = self.group.state();
         let (mut compared, mut unreachable) = (Vec::<NodeAddress>::new(), Vec::new());
         for one in state.members.iter().filter(|one| !one.member.is_witness) {
@@ -99,7 +105,8 @@ impl DigestPeers {
         if compared.len() < 2 {
             return Err(Error::from_static(
                 "ERR no other member with data is reachable, so there is nothing to compare",
-            ));
+            )
+            .into());
         }
         let (mut differences, mut start) = (Differences::new(), Some(0));
         // One key more than is asked for shows that there are more, and one entry may be the catalog.
@@ -152,7 +159,7 @@ impl DigestPeers {
         &self,
         slice: ScanOrderRange,
         peers: &[NodeAddress],
-    ) -> Result<Differences, Error> {
+    ) -> Result<Differences, Failure> {
         let (after, deadline) = (self.sequencer.position().index, Instant::now() + TIMEOUT);
         self.sequencer.request_digest(DigestRequest::EachKey(slice));
         let (index, checksum, own) = loop {
@@ -166,9 +173,8 @@ impl DigestPeers {
                     rt::sleep(POLL_INTERVAL).await
                 }
                 None => {
-                    return Err(Error::from_static(
-                        "TRYAGAIN the leader has changed, or its log makes no progress",
-                    ));
+                    let message = "the leader has changed, or its log makes no progress";
+                    return Err(ErrorCode::TryAgain.with(message).into());
                 }
             }
         };
@@ -196,7 +202,7 @@ impl DigestPeers {
         peer: &NodeAddress,
         index: u64,
         checksum: u64,
-    ) -> Result<Option<Vec<KeyDigest>>, Error> {
+    ) -> Result<Option<Vec<KeyDigest>>, Failure> {
         let (mut request, deadline) = (vec![PeerCall::KeyDigests as u8], Instant::now() + TIMEOUT);
         request.put_u64_le(index);
         request.put_u64_le(checksum);
@@ -215,9 +221,9 @@ impl DigestPeers {
             }
         }
         let peer = peer.client();
-        Err(Error::new(format!(
-            "TRYAGAIN {peer} lags, or does not respond"
-        )))
+        Err(ErrorCode::TryAgain
+            .with(format!("{peer} lags, or does not respond"))
+            .into())
     }
 
     pub(super) fn handle_key_digests(&self, mut request: &[u8]) -> Bytes {

@@ -14,6 +14,7 @@ use foldhash::HashMap;
 
 use crate::base::clock;
 use crate::base::config::Durability;
+use crate::base::error::ErrorCode;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, version};
@@ -21,15 +22,14 @@ use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputState};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
 use crate::command::{Flags, Spec};
-use crate::net::resp::{Args, Error, Span, encode_error};
+use crate::net::resp::{Args, Failure, Span, decode_unavailable, encode_unavailable};
 use crate::shard::{Caller, POP_TRACKER_CLIENT, ResumedWait};
 
 use settlements::PopRef;
 pub use settlements::{SettlementWrite, Settlements, Verdict};
 
-const HALF_CLOSED_ERROR: Error = Error::from_static(
-    "TRYAGAIN the connection was closed during the pop, so its elements go back",
-);
+const HALF_CLOSED_MESSAGE: &str =
+    "the connection was closed during the pop, so its elements go back";
 
 /// A pop or blocking command that awaits its reply.
 struct TrackedRequest {
@@ -135,7 +135,7 @@ impl PopTracker {
     pub fn resumable_command(
         &self,
         caller: &Caller,
-        error: &Error,
+        error: &Failure,
     ) -> Option<(&[u8], ResumedWait)> {
         let request = self.requests.get(&(caller.client, caller.seq))?;
         let command = request.command.as_ref()?;
@@ -284,7 +284,7 @@ impl PopTracker {
         if matches!(outcome, PopOutcome::Popped { .. }) {
             reply.clear();
             if !client.blocking.is_cancelling(caller.seq) {
-                encode_error(&HALF_CLOSED_ERROR, &mut reply);
+                encode_unavailable(&ErrorCode::TryAgain.with(HALF_CLOSED_MESSAGE), &mut reply);
             }
         }
         client.complete_request(caller, &mut |out| out.extend_from_slice(&reply))
@@ -370,8 +370,10 @@ impl TrackedRequest {
         match (first_string(reply), &self.command) {
             (Some(_), None) => PopOutcome::Popped { slot: self.slot },
             (Some(key), Some(_)) => PopOutcome::Popped { slot: slot_of(key) },
-            (None, _) if reply.starts_with(b"-UNCERTAIN") => PopOutcome::Unknown,
-            (None, _) => PopOutcome::Nothing,
+            (None, _) => match decode_unavailable(reply) {
+                Some(reason) if !reason.had_no_effect() => PopOutcome::Unknown,
+                Some(_) | None => PopOutcome::Nothing,
+            },
         }
     }
 

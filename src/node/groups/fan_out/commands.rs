@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::error::ErrorCode;
 use crate::base::limits::{
     INFO_KEY_COUNTS_PREFIX_BITS_MAX, INFO_KEY_COUNTS_TIMEOUT_MS, KEYSPACE_WALK_STEP_KEYS_MAX,
 };
@@ -12,13 +13,14 @@ use crate::base::slot_set::SlotSet;
 use crate::command::fan_out::{COUNT_ID, FLUSH_ID, RANDOM_KEY_ID, SCAN_ID, take_key_counts};
 use crate::command::{decode_queued_command, merge_scan_parts};
 use crate::data::keyspace::ScanOrderRange;
+use crate::net::resp::Failure;
 use crate::net::resp::{
     Args, Error, Protocol, Reply, encode, encode_array_header, encode_bulk, parse_int,
 };
 use crate::node::groups::Groups;
 use crate::rt::net;
 
-use super::{FanOut, Part, is_uncertain};
+use super::{FanOut, Part};
 
 /// The result of one step of a scan.
 struct ScanStep {
@@ -54,7 +56,7 @@ impl FanOut {
         &mut self,
         command: &[u8],
         protocol: Protocol,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<Vec<u8>, Failure> {
         let (mut spans, mut out, all) = (Vec::new(), Vec::new(), SlotSet::all());
         let (spec, db, args) = decode_queued_command(command, &mut spans).ok_or(Error::SYNTAX)?;
         self.db = db;
@@ -89,28 +91,30 @@ impl FanOut {
         Ok(out)
     }
 
-    async fn scan(&mut self, slots: &SlotSet, arguments: &[&[u8]]) -> Result<ScanStep, Error> {
+    async fn scan(&mut self, slots: &SlotSet, arguments: &[&[u8]]) -> Result<ScanStep, Failure> {
         self.cover(slots, SCAN_ID, arguments)
             .await
             .map(ScanStep::new)
     }
 
-    async fn flush(&mut self, command: &[u8]) -> Result<Reply<'static>, Error> {
+    async fn flush(&mut self, command: &[u8]) -> Result<Reply<'static>, Failure> {
         // With a group down, fail before any other has been flushed.
         let all = SlotSet::all();
         self.scan(&all, &[b"0", b"COUNT", b"1"]).await?;
         match self.cover(&all, FLUSH_ID, &[command]).await {
             Ok(_) => Ok(Reply::Ok),
-            Err(error) if self.remaining == all && !is_uncertain(&error) => Err(error),
-            Err(Error(reason)) => Err(Error::new(format!(
-                "UNCERTAIN slots {} may not have been flushed, so repeat the command ({reason})",
-                self.remaining
-            ))),
+            Err(error) if self.remaining == all && !error.is_uncertain() => Err(error),
+            Err(reason) => Err(ErrorCode::Uncertain
+                .with(format!(
+                    "slots {} may not have been flushed, so repeat the command ({reason})",
+                    self.remaining
+                ))
+                .into()),
         }
     }
 
     /// `CLUSTER COUNTKEYSINSLOT slot` or `CLUSTER GETKEYSINSLOT slot count`, with valid arguments.
-    async fn keys_in_slot(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
+    async fn keys_in_slot(&mut self, args: Args<'_>) -> Result<Reply<'static>, Failure> {
         let start = parse_int(args.get(2)).ok_or(Error::NOT_INTEGER)? as u16;
         let slot = SlotSet::from(SlotRange {
             start,
@@ -141,7 +145,7 @@ impl FanOut {
     ///
     /// # Errors
     /// As [`FanOut::cover`], or the slices would need prefixes longer than `prefix_bits_max`.
-    async fn count_keys(&mut self, prefix_bits_max: u8) -> Result<Vec<KeyspaceInfo>, Error> {
+    async fn count_keys(&mut self, prefix_bits_max: u8) -> Result<Vec<KeyspaceInfo>, Failure> {
         let mut sums = Vec::new();
         for part in self
             .count_slice(&SlotSet::all(), ScanOrderRange::ALL)
@@ -152,9 +156,11 @@ impl FanOut {
             let mut next = (prefix_bits > 0).then_some(0);
             while let Some(start) = next {
                 if prefix_bits > prefix_bits_max {
-                    return Err(Error::new(format!(
-                        "TRYAGAIN a split or move makes slots {slots} slow to count: use INFO keyspace"
-                    )));
+                    return Err(ErrorCode::TryAgain
+                        .with(format!(
+                            "a split or move makes slots {slots} slow to count: use INFO keyspace"
+                        ))
+                        .into());
                 }
                 let slice = ScanOrderRange::starting_at(start, prefix_bits);
                 match add_counts(&self.count_slice(&slots, slice).await?, &mut sums) {
@@ -170,7 +176,7 @@ impl FanOut {
         &mut self,
         slots: &SlotSet,
         slice: ScanOrderRange,
-    ) -> Result<Vec<Part>, Error> {
+    ) -> Result<Vec<Part>, Failure> {
         let slice = slice.to_u64().to_string();
         self.cover(slots, COUNT_ID, &[slice.as_bytes()]).await
     }
@@ -206,23 +212,23 @@ impl Groups {
     ///
     /// # Errors
     /// Some slots could not be counted.
-    pub async fn count_keys(self: &Rc<Self>, may_wait: bool) -> Result<Vec<KeyspaceInfo>, Error> {
+    pub async fn count_keys(self: &Rc<Self>, may_wait: bool) -> Result<Vec<KeyspaceInfo>, Failure> {
         let mut fan_out = FanOut::new(self);
         if may_wait {
             return fan_out.count_keys(u8::MAX).await;
         }
         if let Some(group) = self.group_without_leader() {
-            return Err(Error::new(format!(
-                "CLUSTERDOWN no leader is known for group {group}"
-            )));
+            return Err(ErrorCode::ClusterDown
+                .with(format!("no leader is known for group {group}"))
+                .into());
         }
         let timeout = Duration::from_millis(INFO_KEY_COUNTS_TIMEOUT_MS);
         let counts =
             net::with_timeout(timeout, fan_out.count_keys(INFO_KEY_COUNTS_PREFIX_BITS_MAX)).await;
         counts.unwrap_or_else(|| {
-            Err(Error::from_static(
-                "TRYAGAIN a group is slow to respond: use INFO keyspace",
-            ))
+            Err(ErrorCode::TryAgain
+                .with("a group is slow to respond: use INFO keyspace")
+                .into())
         })
     }
 

@@ -16,11 +16,12 @@ use futures::future::join_all;
 
 use crate::base::clock;
 use crate::base::config::Durability;
+use crate::base::error::ErrorCode;
 use crate::base::limits::{FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN};
 use crate::base::slot_set::SlotSet;
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::mutation;
-use crate::net::resp::{Error, Protocol, Token, parse_int};
+use crate::net::resp::{Error, Failure, Protocol, Token, parse_int};
 use crate::node::cluster::group_map::GroupMap;
 use crate::rt;
 use crate::shard::ForwardedCommand;
@@ -100,7 +101,7 @@ impl FanOut {
         slots: &SlotSet,
         id: u16,
         arguments: &[&[u8]],
-    ) -> Result<Vec<Part>, Error> {
+    ) -> Result<Vec<Part>, Failure> {
         let timeout_ms = self.groups.rpc().sequencer.no_quorum_timeout().0;
         let (deadline_ms, mut backoff_ms) = (clock::monotonic_ms() + timeout_ms, 0);
         let (mut parts, mut owned_sets) = (Vec::new(), Vec::new());
@@ -119,7 +120,8 @@ impl FanOut {
             let mut failure = None;
             for reply in sent.await {
                 self.has_timed_out |= reply.has_timed_out;
-                match Part::parse(&reply.reply) {
+                let bytes = reply.result.map_err(Failure::from);
+                match bytes.and_then(|bytes| Ok(Part::parse(&bytes)?)) {
                     Ok(part) if !part.covered.is_empty() => {
                         debug_assert!(part.covered.is_subset(&self.remaining));
                         self.remaining = self.remaining.difference(&part.covered);
@@ -128,7 +130,7 @@ impl FanOut {
                     }
                     Ok(part) if id == FLUSH_ID => owned_sets.extend(parse_slots(&part.shards[0].1)),
                     Ok(_) => {}
-                    Err(error) if failure.is_none() || is_uncertain(&error) => {
+                    Err(error) if failure.is_none() || error.is_uncertain() => {
                         failure = Some(error)
                     }
                     Err(_) => {}
@@ -141,9 +143,9 @@ impl FanOut {
                 None if self.remaining.is_empty() => return Ok(parts),
                 None if backoff_ms > 0 && clock::monotonic_ms() > deadline_ms => {
                     let slots = &self.remaining;
-                    return Err(Error::new(format!(
-                        "TRYAGAIN slots {slots} are changing their owner"
-                    )));
+                    return Err(ErrorCode::TryAgain
+                        .with(format!("slots {slots} are changing their owner"))
+                        .into());
                 }
                 None => rt::sleep(Duration::from_millis(backoff_ms)).await,
             }
@@ -173,10 +175,6 @@ impl FanOut {
         self.groups
             .forward_part(slot, command, durability, Protocol::Resp2, self.is_overdue)
     }
-}
-
-fn is_uncertain(error: &Error) -> bool {
-    error.0.starts_with("UNCERTAIN")
 }
 
 /// Divides `slots` into disjoint sets, one for each owner. The sets that groups have reported as their own come first,
@@ -213,7 +211,7 @@ impl Groups {
                 },
                 Err(error) => ForwardedCommandReply {
                     has_timed_out: fan_out.has_timed_out,
-                    ..ForwardedCommandReply::local_error(caller, &error.0)
+                    ..ForwardedCommandReply::failed(caller, error)
                 },
             };
             fan_out.groups.forwarder.borrow_mut().push_reply(reply);

@@ -10,7 +10,7 @@ use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::MovePhase;
 use crate::net::resp::owned::Reply as OwnedReply;
-use crate::net::resp::{Error, Reply};
+use crate::net::resp::{Error, Failure, Reply};
 use crate::node::cluster::move_report::MoveReport;
 use crate::node::groups::Groups;
 use crate::node::groups::split::{invalid_request_error, retryable_error};
@@ -82,7 +82,7 @@ impl Groups {
     pub async fn run_move_command(
         self: Rc<Self>,
         command: MoveCommand,
-    ) -> Result<Reply<'static>, Error> {
+    ) -> Result<Reply<'static>, Failure> {
         let result = match command {
             MoveCommand::Start { slots, target } => self
                 .start_move(slots, target)
@@ -97,7 +97,7 @@ impl Groups {
             MoveCommand::Retire(group) => self.retire_group(group).await.map(|()| Reply::Ok),
             MoveCommand::SlotSizes => self.fetch_slot_sizes().await,
         };
-        result.map_err(|error| Error::new(error.to_string()))
+        Ok(result?)
     }
 
     async fn fetch_slot_sizes(self: &Rc<Self>) -> MoveResult<Reply<'static>> {

@@ -8,6 +8,7 @@ use futures::future::join_all;
 
 use crate::base::clock;
 use crate::base::config::Durability;
+use crate::base::error::ErrorCode;
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS,
     LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX,
@@ -23,10 +24,10 @@ use crate::node::groups::{ForwardedCommandReply, Groups};
 use crate::rt;
 use crate::shard::{Caller, ForwardedCommand};
 
-const TIMEOUT_ERROR: &str =
-    "TRYAGAIN the command has not run: its slots are contended or moving, or a group is slow";
-const REPLY_LOST_ERROR: &str =
-    "UNCERTAIN the command has committed, but one of its groups has not confirmed its part";
+const TIMEOUT_MESSAGE: &str =
+    "the command has not run: its slots are contended or moving, or a group is slow";
+const REPLY_LOST_MESSAGE: &str =
+    "the command has committed, but one of its groups has not confirmed its part";
 
 /// Why an attempt has no result.
 enum Failure {
@@ -100,10 +101,10 @@ fn take_int(replies: &mut &[u8]) -> Option<i64> {
 
 /// Passes the reply to a step on if that step has succeeded.
 fn check(reply: ForwardedCommandReply) -> Result<ForwardedCommandReply, Failure> {
-    match &reply.reply[..] {
-        MISROUTED_REPLY => Err(Failure::Retry),
-        bytes if bytes.starts_with(b"-") || is_null_reply(bytes) => Err(Failure::Reply(reply)),
-        _ => Ok(reply),
+    match reply.result.as_deref() {
+        Ok(MISROUTED_REPLY) => Err(Failure::Retry),
+        Ok(bytes) if !bytes.starts_with(b"-") && !is_null_reply(bytes) => Ok(reply),
+        Ok(_) | Err(_) => Err(Failure::Reply(reply)),
     }
 }
 
@@ -121,14 +122,14 @@ impl Coordinator<'_> {
         loop {
             match self.attempt(request, &slots).await {
                 Err(Failure::Reply(reply))
-                    if spec.id == EXEC_ID && reply.reply.starts_with(b"-OOM ") =>
+                    if spec.id == EXEC_ID && reply.bytes().starts_with(b"-OOM ") =>
                 {
-                    return self.error(&Error::OUT_OF_MEMORY.discarding_transaction().0);
+                    return self.error(Error::OUT_OF_MEMORY.discarding_transaction());
                 }
                 Ok(reply) | Err(Failure::Reply(reply)) => return reply,
                 Err(Failure::Retry) if backoff_ms == 0 => {}
                 Err(Failure::Retry) if clock::monotonic_ms() > self.deadline_ms => {
-                    return self.error(TIMEOUT_ERROR);
+                    return self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE));
                 }
                 Err(Failure::Retry) => rt::sleep(Duration::from_millis(backoff_ms)).await,
             }
@@ -136,8 +137,8 @@ impl Coordinator<'_> {
         }
     }
 
-    fn error(&self, text: &str) -> ForwardedCommandReply {
-        ForwardedCommandReply::local_error(self.caller, &text)
+    fn error(&self, error: impl Into<crate::net::resp::Failure>) -> ForwardedCommandReply {
+        ForwardedCommandReply::failed(self.caller, error)
     }
 
     fn send(
@@ -180,13 +181,15 @@ impl Coordinator<'_> {
             return check(self.send(slots[0], request.to_vec(), durability).await);
         }
         if request.len() > LOCKED_BYTES_MAX {
-            return Ok(self.error(&format!(
+            return Ok(self.error(Error::new(format!(
                 "ERR a request over several groups may take {} MiB at most",
                 LOCKED_BYTES_MAX >> 20
-            )));
+            ))));
         }
         let Some(division) = Division::new(request, &owner_of, last) else {
-            return Ok(self.error("ERR the request cannot be divided among its groups"));
+            return Ok(self.error(Error::from_static(
+                "ERR the request cannot be divided among its groups",
+            )));
         };
         while division.is_plain_read && self.optimistic_read_count < OPTIMISTIC_READS_MAX {
             if let Some(reply) = self.read_optimistically(&division).await? {
@@ -196,7 +199,7 @@ impl Coordinator<'_> {
         }
         match self.commit(&division).await {
             Err(Failure::Reply(reply))
-                if division.is_only_if_absent && is_null_reply(&reply.reply) =>
+                if division.is_only_if_absent && is_null_reply(reply.bytes()) =>
             {
                 Ok(ForwardedCommandReply::new(
                     self.caller,
@@ -229,8 +232,8 @@ impl Coordinator<'_> {
         };
         let (first, second) = (collect(true).await?, collect(false).await?);
         let replies = first.iter().zip(&second).map(|(first, second)| {
-            let mut replies = elements(&first.reply)?;
-            let is_unchanged = take_int(&mut replies)? == take_int(&mut elements(&second.reply)?)?;
+            let mut replies = elements(first.bytes())?;
+            let is_unchanged = take_int(&mut replies)? == take_int(&mut elements(second.bytes())?)?;
             #[cfg(feature = "sim")]
             let is_unchanged = is_unchanged || rt::sim::has_bug(rt::sim::Bug::SkipReadValidation);
             is_unchanged.then_some(replies)
@@ -271,7 +274,7 @@ impl Coordinator<'_> {
             .wait(parts.iter().flat_map(|part| &part.slots).copied().collect())
             .await;
         if clock::monotonic_ms() > self.deadline_ms {
-            return Ok(self.error(TIMEOUT_ERROR));
+            return Ok(self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)));
         }
         // Nothing is locked for a group that is known to be down.
         if let Some((group, part)) = division
@@ -302,9 +305,9 @@ impl Coordinator<'_> {
             // The participants will ask the decider.
             return Err(Failure::Reply(decided));
         }
-        if elements(&decided.reply).is_none() {
+        if elements(decided.bytes()).is_none() {
             self.finish_in_background(&attempt, &parts, false);
-            let epoch = take_int(&mut &check(decided)?.reply[..]).unwrap_or(0) as u64;
+            let epoch = take_int(&mut check(decided)?.bytes()).unwrap_or(0) as u64;
             state.epoch.set(state.epoch.get().max(epoch));
             if epoch <= attempt.epoch {
                 self.lock_timeout_ms *= 2;
@@ -326,7 +329,7 @@ impl Coordinator<'_> {
         let mut replies = finished.await;
         replies.push(decided);
         let reply = self.combine(division, &attempt, replies).await;
-        if reply.is_local_error {
+        if reply.result.is_err() {
             // At durability `all`, one missing voter is enough for a refusal.
             self.finish_in_background(&attempt, &parts, true);
         }
@@ -349,7 +352,9 @@ impl Coordinator<'_> {
                 return Err(match reply.has_timed_out {
                     true => Failure::Reply(ForwardedCommandReply {
                         has_timed_out: true,
-                        ..self.error(&format!("CLUSTERDOWN group {group} does not respond"))
+                        ..self.error(
+                            ErrorCode::ClusterDown.with(format!("group {group} does not respond")),
+                        )
                     }),
                     false => Failure::Retry,
                 });
@@ -379,16 +384,18 @@ impl Coordinator<'_> {
         mut replies: Vec<ForwardedCommandReply>,
     ) -> ForwardedCommandReply {
         for (group, reply) in attempt.participants.iter().zip(&mut replies) {
-            if is_null_reply(&reply.reply) {
-                reply.reply = self
+            if is_null_reply(reply.bytes()) {
+                reply.result = Ok(self
                     .groups
                     .fetch_resolved_reply(*group, &attempt.id)
                     .await
-                    .unwrap_or_default();
+                    .unwrap_or_default());
             }
         }
-        let arrays: Option<Vec<&[u8]>> =
-            replies.iter().map(|reply| elements(&reply.reply)).collect();
+        let arrays: Option<Vec<&[u8]>> = replies
+            .iter()
+            .map(|reply| elements(reply.bytes()))
+            .collect();
         match arrays.and_then(|arrays| division.combine(arrays.into_iter())) {
             Some(combined) => ForwardedCommandReply {
                 fan_out_write_positions: replies
@@ -399,7 +406,7 @@ impl Coordinator<'_> {
             },
             None => ForwardedCommandReply {
                 has_timed_out: replies.iter().any(|reply| reply.has_timed_out),
-                ..self.error(REPLY_LOST_ERROR)
+                ..self.error(ErrorCode::Uncertain.with(REPLY_LOST_MESSAGE))
             },
         }
     }

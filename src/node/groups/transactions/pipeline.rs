@@ -82,7 +82,7 @@ fn unmerge(
     run: &[ForwardedCommand],
     merged: &ForwardedCommandReply,
 ) -> Option<Vec<ForwardedCommandReply>> {
-    let mut replies = elements(&merged.reply);
+    let mut replies = elements(merged.bytes());
     if replies.is_none() && (run[0].caller.is_read || !merged.is_uncertain()) {
         return None;
     }
@@ -94,7 +94,10 @@ fn unmerge(
         });
         ForwardedCommandReply {
             caller: request.caller,
-            reply: own.map_or_else(|| merged.reply.clone(), |own| merged.reply.slice_ref(own)),
+            result: merged
+                .result
+                .clone()
+                .map(|all| all.slice_ref(own.unwrap_or(&all))),
             fan_out_write_positions: merged.fan_out_write_positions.clone(),
             returned_command: None,
             ..*merged

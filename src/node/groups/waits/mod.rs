@@ -241,7 +241,7 @@ impl Groups {
                 decode_queued_command(&waiter.request.command, &mut spans)
             && let Err(denied) = check_permission(user, spec, args)
         {
-            self.end_remote_wait(id, UnblockReason::Failed(denied.error(user, spec)));
+            self.end_remote_wait(id, UnblockReason::Failed(denied.error(user, spec).into()));
         }
     }
 

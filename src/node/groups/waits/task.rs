@@ -13,7 +13,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 
 use crate::base::clock;
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{REMOTE_WAIT_ORDER_MS, REMOTE_WAIT_RETRY_MS};
 use crate::base::slot::Placement;
 use crate::command::mutation::{self, Trailer};
@@ -75,9 +75,9 @@ impl Groups {
         if placement(spec, args) == Placement::CrossSlot
             && let Err(error) = check_divisible(spec, args, clock::now_ms())
         {
-            return self.push_output(GroupOutput::Reply(ForwardedCommandReply::local_error(
+            return self.push_output(GroupOutput::Reply(ForwardedCommandReply::failed(
                 request.caller,
-                &error.0,
+                error,
             )));
         }
         let blocking = spec.blocking.expect("a blocking command");
@@ -133,10 +133,12 @@ fn has_history_id(spec: &Spec, args: Args<'_>) -> bool {
         .any(|id| id != b">")
 }
 
-/// Whether a part has not run, for a reason that passes.
-fn is_outage(reply: &[u8]) -> bool {
-    let codes = ["-CLUSTERDOWN ", "-LOADING ", "-BUSY ", "-TRYAGAIN "];
-    codes.iter().any(|code| reply.starts_with(code.as_bytes()))
+/// Whether the reply is a temporary refusal.
+fn is_outage(reply: &ForwardedCommandReply) -> bool {
+    use ErrorCode::{Busy, ClusterDown, Loading, TryAgain};
+    let is_temporary =
+        |reason: &Unavailable| matches!(reason.code(), Busy | ClusterDown | Loading | TryAgain);
+    matches!(&reply.result, Err(reason) if reason.had_no_effect() && is_temporary(reason))
 }
 
 impl Task {
@@ -339,7 +341,7 @@ impl Task {
             true if !self.waiter.request.has_blocked => Readiness::Exists,
             _ => Readiness::Ready,
         };
-        match self.parts[part].apply_probe_reply(&reply.reply) {
+        match self.parts[part].apply_probe_reply(reply.bytes()) {
             Some(readiness) if readiness >= needed => drop(
                 self.waiter
                     .actions
@@ -347,7 +349,7 @@ impl Task {
                     .insert(part, Action::Attempt),
             ),
             Some(_) => self.on_part_empty(part),
-            None if is_outage(&reply.reply) || reply.is_uncertain() => self.skip(part, reply)?,
+            None if is_outage(&reply) || reply.is_uncertain() => self.skip(part, reply)?,
             None => return Err(reply),
         }
         Ok(())
@@ -409,15 +411,15 @@ impl Task {
             } else if is_uncertain && self.spec.writes() {
                 return Err(reply);
             }
-            if is_uncertain || is_outage(&reply.reply) {
+            if is_uncertain || is_outage(&reply) {
                 failure = failure.or(self.skip(*part, reply).err());
-            } else if reply.reply.starts_with(b"-") {
+            } else if reply.result.is_err() || reply.bytes().starts_with(b"-") {
                 failure.get_or_insert(reply);
-            } else if is_null_reply(&reply.reply) {
+            } else if is_null_reply(reply.bytes()) {
                 self.on_part_empty(*part);
             } else {
                 self.write_positions.extend(reply.write_position);
-                found.push(reply.reply);
+                found.extend(reply.result);
             }
         }
         let reply = match (&found[..], failure) {

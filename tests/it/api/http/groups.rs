@@ -324,3 +324,41 @@ fn a_move_shows_in_status_metrics_and_both_change_feeds_and_outdates_etags() {
     let status = run_tool(cluster, program(), &["status", &cluster.address(1)]);
     expect_exit(&status, 0, &["0-6000", "6001-8191"]);
 }
+
+/// Node 1 runs the script in its own log, then forwards it to the other group.
+#[test]
+fn an_error_that_a_script_returns_is_no_refusal_on_any_route() {
+    let mut pair = NodePair::new([4, 2]);
+    let script = "redis.call('INCR', KEYS[1]) return redis.error_reply(ARGV[1] .. ' 7 the account is in use')";
+    let codes =
+        "BUSY CLUSTERDOWN LOADING MISCONF MOVED NOAUTH NOREPLICAS SHUTDOWN TRYAGAIN UNCERTAIN";
+    let check = |pair: &NodePair, round: &str| {
+        for (node, code) in (0..2).flat_map(|node| codes.split(' ').map(move |code| (node, code))) {
+            let (body, plain) = (
+                json!(["EVAL", script, "1", "bar", code]),
+                &pair.clients[node],
+            );
+            let once = plain.with_header("Idempotency-Key", &format!("{round}-{node}-{code}"));
+            for client in [plain, &once] {
+                let response = client.post_command("", &body.to_string());
+                assert_eq!(
+                    (response.status, &response.json()["code"]),
+                    (400, &json!(code)),
+                    "node {node}"
+                );
+            }
+        }
+    };
+    check(&pair, "whole");
+    split_group(&pair.cluster, 1);
+    check(&pair, "split");
+    await_reply(&pair.cluster, 1, "GET bar", "80");
+
+    pair.cluster.kill(0);
+    let body = json!(["EVAL", script, "1", "bar", "BUSY"]).to_string();
+    eventually("the script is refused", || {
+        let status = pair.clients[1].post_command("", &body).status;
+        assert!(matches!(status, 503 | 504), "{status}");
+        status == 503
+    });
+}
