@@ -105,39 +105,46 @@ impl PeerDispatcher {
             PeerCall::EventualConsistencySync => rpc.eventual.clone().serve(from, body()),
 
             PeerCall::GroupReports => self.dispatch_group_call(&request, |groups, body| {
-                ready(groups.serve_gossip(&request, &body))
+                ready(groups.gossip.clone().serve_gossip(&request, &body))
             }),
             PeerCall::RunForwardedCommands => self.dispatch_group_call(&request, |groups, body| {
-                groups.serve_forwarded_commands(&body, None)
+                groups.server.clone().serve_forwarded_commands(&body, None)
             }),
             PeerCall::RunForwardedCommandsWithId => {
                 self.dispatch_group_call(&request, |groups, body| {
-                    rpc.with_call_id(body, |rest, id| groups.serve_forwarded_commands(&rest, id))
+                    rpc.with_call_id(body, |rest, id| {
+                        groups.server.clone().serve_forwarded_commands(&rest, id)
+                    })
                 })
             }
             PeerCall::WaitForForwardedWriteAcks => self
                 .dispatch_group_call(&request, |groups, body| {
-                    Box::pin(groups.serve_replica_acks(body))
+                    Box::pin(groups.server.clone().serve_replica_acks(body))
                 }),
             PeerCall::CatalogDifference => self.dispatch_group_call(&request, |groups, body| {
-                ready(groups.serve_catalog_difference(&body))
+                ready(groups.mirror.serve_catalog_difference(&body))
             }),
             PeerCall::UpdateSharedCatalog => self.dispatch_group_call(&request, |groups, body| {
-                Box::pin(groups.serve_mirror_catalog(body))
+                Box::pin(groups.mirror.clone().serve_mirror_catalog(body))
             }),
-            PeerCall::SplitObjections => self
-                .dispatch_group_call(&request, |groups, _| ready(groups.serve_split_objections())),
+            PeerCall::SplitObjections => self.dispatch_group_call(&request, |groups, _| {
+                ready(groups.splits.serve_split_objections())
+            }),
             PeerCall::SlotsIfNoUnownedKeys => self.dispatch_group_call(&request, |groups, _| {
-                ready(groups.serve_slots_if_no_unowned_keys())
+                ready(groups.unowned.serve_slots_if_no_unowned_keys())
             }),
             PeerCall::DecideSplit => self.dispatch_group_call(&request, |groups, body| {
-                Box::pin(groups.serve_split_decision(body))
+                Box::pin(groups.splits.clone().serve_split_decision(body))
             }),
-            PeerCall::SharedCatalog => {
-                self.dispatch_group_call(&request, |groups, _| ready(groups.serve_shared_catalog()))
-            }
-            PeerCall::MoveSlots => self.dispatch_group_call(&request, Groups::serve_move_call),
-            PeerCall::PollKeyEvents => self.dispatch_group_call(&request, Groups::serve_event_poll),
+            PeerCall::SharedCatalog => self.dispatch_group_call(&request, |groups, _| {
+                ready(groups.mirror.serve_shared_catalog())
+            }),
+            PeerCall::MoveSlots => self.dispatch_group_call(&request, |groups, body| {
+                groups.moves.clone().serve_move_call(body)
+            }),
+            PeerCall::PollKeyEvents => self.dispatch_group_call(&request, |groups, body| {
+                groups.event_source.clone().serve_event_poll(body)
+            }),
             PeerCall::GroupReserved => {
                 self.dispatch_group_call(&request, |_, _| ready(unsupported()))
             }

@@ -255,8 +255,10 @@ impl Engine {
                 }
             }
             if let Some(groups) = &raft.groups {
-                groups.attach_usage(shared.usage.clone());
-                groups.attach_event_filter(shared.event_filter.clone());
+                groups.node.attach_usage(shared.usage.clone());
+                groups
+                    .event_source
+                    .attach_event_filter(shared.event_filter.clone());
             }
         }
         let (tls, cluster_users) = (shared.tls.clone(), shared.cluster_users.clone());
@@ -428,7 +430,7 @@ impl Engine {
 
     /// The fatal error that stops this core, if any.
     pub fn fatal_error(&self) -> Option<&str> {
-        let groups = || self.raft.as_ref()?.groups.as_ref()?.fence_reason();
+        let groups = || self.raft.as_ref()?.groups.as_ref()?.fence.fence_reason();
         self.shard
             .as_ref()
             .and_then(Shard::fatal_error)

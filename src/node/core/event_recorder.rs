@@ -110,7 +110,7 @@ impl EventRecorder {
             if !batch.is_empty() {
                 let batch = std::mem::take(batch).into();
                 match &self.groups {
-                    Some(groups) => groups.publish_events(kind, &batch),
+                    Some(groups) => groups.event_source.publish_events(kind, &batch),
                     None => out.send(raft_core, ScopeMessage::Events(kind, batch)),
                 }
             }

@@ -41,7 +41,7 @@ impl Engine {
     pub(super) fn on_catalog_change(&mut self, catalog: Arc<Catalog>) {
         if catalog.is_partitioned() && catalog.differs_only_in_transactions(&self.catalog) {
             self.groups()
-                .inspect(|groups| groups.on_transactions_change(catalog.clone()));
+                .inspect(|groups| groups.node.set_transactions(catalog.clone()));
             self.catalog = catalog;
             return;
         }

@@ -71,7 +71,7 @@ impl Engine {
     pub(super) fn collect_forward_replies(&mut self) -> bool {
         let groups = self.groups();
         let replies = groups
-            .map(|groups| groups.take_replies())
+            .map(|groups| groups.forwarding.take_replies())
             .unwrap_or_default();
         let any = !replies.is_empty();
         if any {
@@ -228,7 +228,7 @@ impl Engine {
             return;
         };
         groups.tick(self.outbox.psync.views(0, self.now_ms).len());
-        if let Some(routes) = groups.take_changed_routes() {
+        if let Some(routes) = groups.gossip.take_changed_routes() {
             for core in 0..self.layout.cores {
                 self.outbox.send(core, Message::Routes(routes.clone()));
             }

@@ -22,19 +22,23 @@ impl Engine {
             (ScopeMessage::NotificationGap, _) => {
                 self.outbox.pubsub.disconnect_notification_subscribers()
             }
-            (ScopeMessage::StartWait(wait), Some(groups)) => groups.start_remote_wait(wait),
-            (ScopeMessage::EndWait(id, reason), Some(groups)) => groups.end_remote_wait(id, reason),
+            (ScopeMessage::StartWait(wait), Some(groups)) => groups.waits.start_remote_wait(wait),
+            (ScopeMessage::EndWait(id, reason), Some(groups)) => {
+                groups.waits.end_remote_wait(id, reason)
+            }
             (ScopeMessage::UserChanged(id, user), Some(groups)) => {
-                groups.recheck_remote_wait(id, &user)
+                groups.waits.recheck_remote_wait(id, &user)
             }
             (ScopeMessage::Listen(kind), Some(groups)) => {
-                groups.set_notification_classes(self.config.keyspace_events());
-                groups.listen(kind);
+                groups
+                    .event_listener
+                    .set_notification_classes(self.config.keyspace_events());
+                groups.event_listener.listen(kind);
             }
             (ScopeMessage::Events(kind, batch), Some(groups)) => {
-                groups.publish_events(kind, &batch)
+                groups.event_source.publish_events(kind, &batch)
             }
-            (ScopeMessage::EntriesSkipped, Some(groups)) => groups.end_event_streams(),
+            (ScopeMessage::EntriesSkipped, Some(groups)) => groups.event_source.end_event_streams(),
             (ScopeMessage::StartWait(wait), None) => {
                 let refusal = ForwardedCommandReply::failed(wait.caller, no_peer_port());
                 self.on_group_output(GroupOutput::Reply(refusal));
@@ -52,8 +56,8 @@ impl Engine {
         let Some(groups) = self.groups() else {
             return false;
         };
-        groups.set_clients_paused(self.is_paused());
-        let output = groups.take_output();
+        groups.waits.set_clients_paused(self.is_paused());
+        let output = groups.output.take_output();
         let any = !output.is_empty();
         output.into_iter().for_each(|one| self.on_group_output(one));
         any

@@ -257,7 +257,7 @@ impl SimulatedNode {
     pub async fn run_move_command(&self, arguments: &str) -> Result<(), String> {
         let groups = self.groups.clone().ok_or("no cluster")?;
         let command = MoveCommand::parse(arguments).map_err(|error| error.0.to_string())?;
-        let reply = groups.run_move_command(command).await;
+        let reply = groups.move_commands.clone().run_move_command(command).await;
         reply.map(drop).map_err(|error| error.0.to_string())
     }
 

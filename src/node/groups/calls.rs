@@ -1,6 +1,6 @@
 //! Sends the RPCs (*calls*) that forward local clients' commands to the Raft groups that own their slots.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::channel::oneshot;
 use futures::future::{LocalBoxFuture, join_all};
 
-use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS};
 use crate::base::slot::Placement;
@@ -25,49 +24,91 @@ use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;
 
-use super::Groups;
-use super::forwarder::{ForwardedCommandReply, GroupCall, PAUSED_QUEUE};
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
+use crate::shard::Caller;
 
-const OVERTAKEN_MESSAGE: &str =
-    "the command has not run: the cluster was split, or keyspace-scope changed, meanwhile";
+use super::forwarder::Forwarder;
+use super::forwarder::{ForwardedCommandReply, GroupCall, PAUSED_QUEUE};
+use super::gossip::Gossip;
+use super::local_node::LocalNode;
+use super::parts::PendingParts;
 
 type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
-impl Groups {
-    /// Queues commands for other groups. [`Groups::send_pending_calls`] sends them.
-    pub fn queue_for_forwarding(
-        self: &Rc<Self>,
-        commands: Vec<ForwardedCommand>,
-        is_overdue: bool,
-    ) {
-        let (now_ms, mut transactions) = (clock::monotonic_ms(), Vec::new());
-        for command in commands {
-            match command.placement {
-                // A shard has declined it, so its connection may have other requests in flight.
-                placement
-                    if placement.needs_coordinator() && command.returned_by_group.is_some() =>
-                {
-                    self.forwarder
-                        .borrow_mut()
-                        .push_reply(ForwardedCommandReply::returned(command, OVERTAKEN_MESSAGE));
-                }
-                Placement::AllSlots => self.start_fan_out(command, is_overdue),
-                Placement::SeveralSlots => transactions.push(command),
-                _ => {
-                    let map = self.cluster.group_map.borrow();
-                    self.forwarder
-                        .borrow_mut()
-                        .push(command, is_overdue, &map, now_ms);
-                }
-            }
-        }
-        self.queue_transactions(transactions, is_overdue);
+/// The forwarder's queues, and the tasks that do its I/O.
+pub struct Forwarding {
+    pub(super) node: Rc<LocalNode>,
+    gossip: Rc<Gossip>,
+    forwarder: RefCell<Forwarder>,
+    pending_parts: PendingParts,
+}
+
+impl Forwarding {
+    pub fn new(node: &Rc<LocalNode>, gossip: &Rc<Gossip>) -> Rc<Forwarding> {
+        Rc::new(Forwarding {
+            node: node.clone(),
+            gossip: gossip.clone(),
+            forwarder: RefCell::default(),
+            pending_parts: PendingParts::default(),
+        })
     }
 
-    /// Whether the event loop has commands to forward, or replies to pass to clients.
+    /// Queues a command on one slot. [`Forwarding::send_calls`] sends it.
+    pub fn queue(&self, command: ForwardedCommand, is_overdue: bool, now_ms: u64) {
+        self.forwarder
+            .borrow_mut()
+            .push(command, is_overdue, &self.node.map(), now_ms);
+    }
+
+    /// Queues a reply that no call has produced, for its connection's core.
+    pub fn push_reply(&self, reply: ForwardedCommandReply) {
+        self.forwarder.borrow_mut().push_reply(reply);
+        self.node.wake_event_loop();
+    }
+
+    /// Queues `command` at once for the group that serves `slot`: as a write if it has a `durability`, else as a read.
+    /// For `is_overdue`, see [`Forwarder::push`].
+    pub fn forward_part(
+        self: &Rc<Self>,
+        slot: u16,
+        command: Vec<u8>,
+        durability: Option<Durability>,
+        protocol: Protocol,
+        is_overdue: bool,
+    ) -> impl Future<Output = ForwardedCommandReply> + use<> {
+        let (client, reply) = self.pending_parts.register();
+        let caller = Caller {
+            client,
+            seq: 0,
+            core: 0,
+            is_read: durability.is_none(),
+            is_ordered: true,
+            protocol,
+        };
+        let part = ForwardedCommand {
+            caller,
+            placement: Placement::Slot(slot),
+            command,
+            durability: durability.unwrap_or(Durability::Low),
+            returned_by_group: None,
+        };
+        self.queue(part, is_overdue, clock::monotonic_ms());
+        self.node.wake_event_loop();
+        let forwarding = self.clone();
+        async move {
+            match forwarding.node.unless_stopped(reply).await {
+                Some(Ok(reply)) => reply,
+                _ if caller.is_read => ForwardedCommandReply::failed(caller, Unavailable::Stopping),
+                _ => ForwardedCommandReply::failed(caller, Unavailable::Uncertain),
+            }
+        }
+    }
+
+    /// Whether there are commands to forward, or replies to pass to clients.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.forwarder.borrow().has_work() || !self.output.borrow().is_empty()
+        self.forwarder.borrow().has_work() || self.node.has_map_changed()
     }
 
     #[inline]
@@ -79,43 +120,34 @@ impl Groups {
         replies
     }
 
-    /// Starts every RPC that is ready to be sent, and any split maintenance that is due. Called once per event loop
-    /// iteration.
-    #[inline]
-    pub fn send_pending_calls(self: &Rc<Self>) {
-        self.add_new_groups_to_pubsub_relay();
-        if self.is_maintenance_due.take() {
-            self.run_split_maintenance();
+    /// Starts every RPC that is ready to be sent.
+    pub fn send_calls(self: &Rc<Self>) {
+        if self.node.take_map_change() {
+            self.forwarder.borrow_mut().schedule_poll();
         }
-        if self.has_work() {
-            self.send_calls();
-        }
-    }
-
-    fn send_calls(self: &Rc<Self>) {
         let (calls, leaderless) = self.forwarder.borrow_mut().take_calls(
-            &self.cluster.group_map.borrow(),
-            |id| self.leader_of(id),
+            &self.node.map(),
+            |id| self.node.leader_of(id),
             clock::monotonic_ms(),
         );
         for call in calls {
             self.spawn_call(call);
         }
         for (id, backoff_ms) in leaderless {
-            let groups = self.clone();
+            let forwarding = self.clone();
             rt::spawn(async move {
                 rt::sleep(Duration::from_millis(backoff_ms)).await;
                 let group = id & !PAUSED_QUEUE;
-                if group != groups.group().id() {
-                    groups.look_up_leader(group).await;
+                if group != forwarding.node.group().id() {
+                    forwarding.look_up_leader(group).await;
                 } else if group != id
-                    && !groups.group().is_leader()
-                    && let Some((_, leader)) = groups.leader_of(group)
+                    && !forwarding.node.group().is_leader()
+                    && let Some((_, leader)) = forwarding.node.leader_of(group)
                 {
-                    groups.poll_node(&leader).await;
+                    forwarding.gossip.poll_node(&leader).await;
                 }
-                groups.forwarder.borrow_mut().on_lookup_done(id);
-                groups.rpc().sequencer.parker().notify();
+                forwarding.forwarder.borrow_mut().on_lookup_done(id);
+                forwarding.node.wake_event_loop();
             });
         }
     }
@@ -123,63 +155,66 @@ impl Groups {
     /// Polls another group, but waits only briefly, since the node that is asked may be silent. A later response still
     /// updates the map.
     async fn look_up_leader(self: &Rc<Self>, group: u16) {
-        let (groups, (done, polled)) = (self.clone(), oneshot::channel::<()>());
+        let (forwarding, (done, polled)) = (self.clone(), oneshot::channel::<()>());
         rt::spawn(async move {
-            groups.poll_group(group, true).await;
+            forwarding.gossip.poll_group(group, true).await;
             drop(done);
         });
         net::with_timeout(Duration::from_millis(SETTLE_POLL_MS_MAX), polled).await;
     }
 
-    pub(super) fn expire_calls(&self) {
-        let leader_of = |id| self.leader_of(id).map(|(leader, _)| leader);
-        let map = self.cluster.group_map.borrow();
+    pub fn expire_calls(&self) {
+        let leader_of = |id| self.node.leader_of(id).map(|(leader, _)| leader);
+        let map = self.node.map();
         let mut forwarder = self.forwarder.borrow_mut();
-        forwarder.set_timeout(self.rpc().sequencer.no_quorum_timeout());
+        forwarder.set_timeout(self.node.rpc().sequencer.no_quorum_timeout());
         forwarder.expire(&map, leader_of, clock::monotonic_ms());
     }
 
     fn spawn_call(self: &Rc<Self>, call: GroupCall) {
         let id = self.assign_call_id(&call);
         let response = self.send_call(&call, id);
-        let groups = self.clone();
+        let forwarding = self.clone();
         rt::spawn(async move {
-            let (outcome, revision) = groups.await_outcome(&call, id, response).await;
+            let (outcome, revision) = forwarding.await_outcome(&call, id, response).await;
             // If the commands changed the shared catalog (settings, users, scripts), wait until the change reaches this
             // node: the client's next command, such as `AUTH`, may depend on it.
             if call.changes_shared_catalog && matches!(outcome, Outcome::Done(_)) {
                 let revision = match revision {
                     Some(revision) => revision,
-                    None => groups.request_catalog_propagation().await.unwrap_or(0),
+                    None => forwarding.request_catalog_propagation().await.unwrap_or(0),
                 };
-                let has_arrived = || groups.catalog.borrow().revision() >= revision;
-                if groups.group().has_quorum() {
-                    groups.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
+                let has_arrived = || forwarding.node.catalog().revision() >= revision;
+                if forwarding.node.group().has_quorum() {
+                    forwarding
+                        .node
+                        .wait_until(SHARED_CATALOG_WAIT_MS, has_arrived)
+                        .await;
                 }
             }
-            let backoff_ms = groups.forwarder.borrow_mut().on_call_done(
+            let backoff_ms = forwarding.forwarder.borrow_mut().on_call_done(
                 call.id,
                 outcome,
-                &groups.cluster.group_map.borrow(),
+                &forwarding.node.map(),
             );
-            groups.rpc().sequencer.parker().notify();
+            forwarding.node.wake_event_loop();
             if let Some(backoff_ms) = backoff_ms {
                 rt::sleep(Duration::from_millis(backoff_ms)).await;
-                groups.forwarder.borrow_mut().end_lock_backoff(call.id);
-                groups.rpc().sequencer.parker().notify();
+                forwarding.forwarder.borrow_mut().end_lock_backoff(call.id);
+                forwarding.node.wake_event_loop();
             }
         });
     }
 
     /// The id by which the target group can tell the outcome of `call`; `None` below cluster version 3.
     fn assign_call_id(&self, call: &GroupCall) -> Option<CallId> {
-        let (term, index) = match call.group == self.group().id() {
-            _ if !self.rpc().supports_call_ids() => return None,
+        let (term, index) = match call.group == self.node.group().id() {
+            _ if !self.node.rpc().supports_call_ids() => return None,
             true => (
-                self.group().status().term,
-                self.group().applied_index().unwrap_or(0),
+                self.node.group().status().term,
+                self.node.group().applied_index().unwrap_or(0),
             ),
-            false => self.cluster.group_map.borrow().term_and_index(call.group)?,
+            false => self.node.map().term_and_index(call.group)?,
         };
         Some(
             self.forwarder
@@ -189,11 +224,11 @@ impl Groups {
     }
 
     fn send_call(self: &Rc<Self>, call: &GroupCall, id: Option<CallId>) -> ResponseFuture {
-        let header = self.request_header(match id {
+        let header = self.node.request_header(match id {
             Some(_) => PeerCall::RunForwardedCommandsWithId,
             None => PeerCall::RunForwardedCommands,
         });
-        self.call_node_with_encoder(&call.leader.1, |out| {
+        self.node.call_node_with_encoder(&call.leader.1, |out| {
             out.put_slice(&header);
             id.inspect(|id| id.encode(out));
             out.put_u16_le(call.group);
@@ -232,9 +267,14 @@ impl Groups {
                 leader: call.leader.clone(),
                 since_ms: call.since_ms,
             };
-            let is_wanted = || self.forwarder.borrow().is_in_flight(call.id) && !self.has_stopped();
-            let members = || self.members_of(call.group);
-            let outcome = self.rpc().settle(sent, direct, members, is_wanted).await;
+            let is_wanted =
+                || self.forwarder.borrow().is_in_flight(call.id) && !self.node.has_stopped();
+            let members = || self.node.members_of(call.group);
+            let outcome = self
+                .node
+                .rpc()
+                .settle(sent, direct, members, is_wanted)
+                .await;
             if !is_unsupported.get() {
                 if !has_responded.get() {
                     self.find_leader_again(call).await;
@@ -264,13 +304,12 @@ impl Groups {
         };
         let has_run = matches!(outcome, Outcome::Done(..));
         if !has_run {
-            self.cluster
-                .group_map
-                .borrow_mut()
+            self.node
+                .map_mut()
                 .invalidate_leader(call.group, call.leader.0);
         }
         if !reports.is_empty() {
-            self.merge_reports(&reports);
+            self.gossip.merge_reports(&reports);
         }
         (outcome, has_run.then_some(revision))
     }
@@ -279,27 +318,20 @@ impl Groups {
     /// call would wait for a silent leader again.
     async fn find_leader_again(self: &Rc<Self>, call: &GroupCall) {
         let has_successor = self
+            .node
             .leader_of(call.group)
             .is_some_and(|(leader, _)| leader != call.leader.0);
-        if has_successor || call.group == self.group().id() {
+        if has_successor || call.group == self.node.group().id() {
             return;
         }
-        let mut others = self.members_of(call.group);
+        let mut others = self.node.members_of(call.group);
         others.retain(|(id, _)| *id != call.leader.0);
-        let polls = join_all(others.iter().map(|(_, address)| self.poll_node(address)));
+        let polls = join_all(
+            others
+                .iter()
+                .map(|(_, address)| self.gossip.poll_node(address)),
+        );
         net::with_timeout(Duration::from_millis(SETTLE_POLL_MS_MAX), polls).await;
-    }
-
-    /// The id and address of each known member of `group`.
-    fn members_of(&self, group: u16) -> Vec<(u64, NodeAddress)> {
-        if group == self.group().id() {
-            return self.rpc().members();
-        }
-        let map = self.cluster.group_map.borrow();
-        let members = map.members().filter(|(id, _)| *id == group);
-        members
-            .map(|(_, member)| (member.id, member.address.clone()))
-            .collect()
     }
 
     /// Makes the first group's leader pass its shared catalog on to all groups, as it does before it responds to a
@@ -314,11 +346,11 @@ impl Groups {
             &[],
         );
         commands.push(&command, true, Protocol::Resp2);
-        let mut request = self.request_header(PeerCall::RunForwardedCommands);
+        let mut request = self.node.request_header(PeerCall::RunForwardedCommands);
         request.put_u16_le(0);
         request.put_u8(true.into());
         request.put_slice(&commands.to_bytes());
-        let call = self.call_node(&self.leader_of(0)?.1, request);
+        let call = self.node.call_node(&self.node.leader_of(0)?.1, request);
         let response =
             net::with_timeout(Duration::from_millis(SHARED_CATALOG_WAIT_MS), call).await?;
         decode_response(response.ok()?).map(|(.., revision)| revision)
@@ -335,17 +367,19 @@ impl Groups {
     ) -> usize {
         let query = async |(group, index): &(u16, u64)| -> Option<usize> {
             // A retired group's writes are in the synced logs of the groups that took its slots.
-            if self.cluster.group_map.borrow().owners().is_retired(*group) {
+            if self.node.map().owners().is_retired(*group) {
                 return Some(usize::MAX);
             }
-            let (_, leader) = self.leader_of(*group)?;
-            let mut request = self.request_header(PeerCall::WaitForForwardedWriteAcks);
+            let (_, leader) = self.node.leader_of(*group)?;
+            let mut request = self
+                .node
+                .request_header(PeerCall::WaitForForwardedWriteAcks);
             request.put_u16_le(*group);
             request.put_u64_le(*index);
             request.put_slice(&[wait.replicas, wait.on_disk.into()]);
             request.put_u16_le(timeout.as_millis() as u16);
             let call_timeout = timeout + Duration::from_millis(GOSSIP_TIMEOUT_MS);
-            let response = net::with_timeout(call_timeout, self.call_node(&leader, request))
+            let response = net::with_timeout(call_timeout, self.node.call_node(&leader, request))
                 .await?
                 .ok()?;
             Some((*rpc::parse_ok(&response)?.first()?).into())

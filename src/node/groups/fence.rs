@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use crate::base::error::Fatal;
 use crate::base::limits::GOSSIP_INTERVAL_MS;
+use crate::node::order::gate::AdmissionGate;
 use crate::raft::{epoch_of, group_of};
 use crate::rt;
 use crate::storage::log::meta::MetaStore;
+use std::cell::{Cell, OnceCell};
 
-use super::Groups;
 use super::caller::GossipCaller;
+use super::local_node::LocalNode;
 
 /// The key under which the node's metadata store holds the reason for fencing. The value is empty or absent on a node
 /// that is not fenced.
@@ -50,44 +52,88 @@ pub async fn clear(meta: &MetaStore) -> io::Result<()> {
     }
 }
 
-impl Groups {
+pub struct Fence {
+    node: Rc<LocalNode>,
+    is_fencing: Cell<bool>,
+    fence_reason: OnceCell<String>,
+    /// The node has started in a partitioned cluster, and has not yet asked whether a forced recovery replaced its
+    /// group while it was down.
+    is_first_round_due: Cell<bool>,
+}
+
+impl Fence {
+    pub fn new(node: &Rc<LocalNode>) -> Rc<Fence> {
+        Rc::new(Fence {
+            node: node.clone(),
+            is_fencing: Cell::new(false),
+            fence_reason: OnceCell::new(),
+            is_first_round_due: Cell::new(!node.map().is_empty()),
+        })
+    }
+
+    /// Holds this node's commands back from the log while its group has no slots, or may have been superseded by a
+    /// forced recovery without this node.
+    pub fn update_admission_gate(&self) {
+        let slots = self.node.catalog().home_range();
+        let is_in_doubt = self.is_fencing.get() || self.is_first_round_due();
+        self.node
+            .rpc()
+            .sequencer
+            .set_admission_gate(match slots.count() {
+                _ if self.node.cluster.local.is_witness => AdmissionGate::Open,
+                1.. if !is_in_doubt => AdmissionGate::OpenInGroup(slots.start),
+                _ => AdmissionGate::Closed,
+            });
+    }
+
+    pub fn is_first_round_due(&self) -> bool {
+        self.is_first_round_due.get()
+    }
+
+    /// Records that the other groups have been asked whether this node's group was replaced.
+    pub fn on_first_round_done(&self) {
+        self.is_first_round_due.set(false);
+        self.update_admission_gate();
+    }
+
     /// The reason why this node must stop, if it is fenced.
     #[inline]
     pub fn fence_reason(&self) -> Option<&str> {
         self.fence_reason.get().map(String::as_str)
     }
 
-    pub(super) fn fence(self: &Rc<Self>, reason: String) {
+    pub fn fence(self: &Rc<Self>, reason: String) {
         if self.is_fencing.replace(true) {
             return;
         }
         self.update_admission_gate();
-        let groups = self.clone();
+        let fence = self.clone();
         rt::spawn(async move {
-            let stored = groups
+            let stored = fence
+                .node
                 .cluster
                 .meta
                 .put(FENCE_REASON_KEY, reason.clone().into());
-            if let Some(Err(error)) = groups.unless_stopped(stored).await {
+            if let Some(Err(error)) = fence.node.unless_stopped(stored).await {
                 tracing::warn!("cannot persist that this node is fenced: {error}");
             }
-            groups.fence_reason.get_or_init(|| reason);
-            groups.rpc().sequencer.parker().notify();
+            fence.fence_reason.get_or_init(|| reason);
+            fence.node.wake_event_loop();
         });
     }
 
     /// Fences this node if the group map shows that its group has continued in a later epoch (incarnation), as after a
     /// forced recovery. The local epoch is decoded from the current Raft term rather than from the log, because the log
     /// of a node that is catching up may still end in an earlier epoch.
-    pub(super) fn fence_if_superseded(self: &Rc<Self>) {
-        let (term, map) = (self.group().status().term, self.cluster.group_map.borrow());
+    pub fn fence_if_superseded(self: &Rc<Self>) {
+        let (term, map) = (self.node.group().status().term, self.node.map());
         let (id, local_epoch) = (group_of(term), epoch_of(term));
         if map.owners().is_retired(id) {
-            let groups = self.clone();
+            let fence = self.clone();
             // The delay lets the reply to `RAFT RETIRE` reach a client of this node.
             return rt::spawn(async move {
                 rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS)).await;
-                groups.fence(format!("group {id} has been retired. {REJOIN_ADVICE}"));
+                fence.fence(format!("group {id} has been retired. {REJOIN_ADVICE}"));
             });
         }
         let Some(later) = map
@@ -100,7 +146,7 @@ impl Groups {
         // group, and that has not received the split entry yet.
         if map
             .members()
-            .any(|(_, member)| member.id == self.cluster.local.id)
+            .any(|(_, member)| member.id == self.node.cluster.local.id)
         {
             return;
         }
@@ -112,7 +158,7 @@ impl Groups {
 
     /// Handles another cluster's claim that this node's address belongs to its group `claimed`.
     pub(super) fn handle_address_claim(self: &Rc<Self>, caller: &GossipCaller, claimed: u16) {
-        let (cluster, claimant) = (&self.cluster, caller.address.client());
+        let (cluster, claimant) = (&self.node.cluster, caller.address.client());
         let conflict = format!(
             "this node's address belongs to group {claimed} of the partitioned cluster of {claimant}"
         );
@@ -121,7 +167,7 @@ impl Groups {
              --as-group {claimed}. For a new cluster, stop the old one first"
         );
         let is_new_claim = cluster.bootstrap_guard.record_claim();
-        if self.group().state().members.is_empty() {
+        if self.node.group().state().members.is_empty() {
             if is_new_claim {
                 tracing::warn!("{conflict}, so it does not bootstrap another. {advice}");
             }
@@ -129,7 +175,7 @@ impl Groups {
             // This node does not know its cluster id yet, so it may well be in the caller's cluster.
         } else if cluster.is_new
             && cluster.bootstrap_guard.has_started_recently()
-            && self.group().has_initial_members()
+            && self.node.group().has_initial_members()
         {
             self.fence(format!(
                 "{conflict}, but it has bootstrapped another. {advice}, and empty this directory"

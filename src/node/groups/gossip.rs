@@ -19,13 +19,14 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
+use super::fence::Fence;
+use super::moves::MoveStatus;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, GOSSIP_TIMEOUT_MS};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::SplitDecision;
 use crate::node::cluster::group_map::{self, GroupMap, LocalPause};
-use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc;
 use crate::node::cluster::topology::{GroupView, Topology};
 use crate::node::cluster::view::{MemberView, address_of};
@@ -34,17 +35,19 @@ use crate::rt::{self, net};
 use crate::storage::log::meta::MetaStore;
 
 use super::caller::GossipCaller;
-use super::{Groups, TaskLock, ok_response};
+use super::local_node::LocalNode;
+use super::local_node::ok_response;
+use super::task_lock::TaskLock;
 
 /// The key under which the node's metadata store holds the group map.
 pub const GROUP_MAP_KEY: &str = "groups";
 
-pub(super) struct Gossip {
+pub struct Gossip {
+    node: Rc<LocalNode>,
+    fence: Rc<Fence>,
+    move_status: Rc<MoveStatus>,
     next_round_ms: Cell<u64>,
     round_lock: TaskLock,
-    /// The node has started in a partitioned cluster, and has not yet asked whether a forced recovery replaced its
-    /// group while it was down.
-    is_first_round_due: Cell<bool>,
     /// The groups that had no leader when they were last polled.
     leaderless_groups: RefCell<BTreeSet<u16>>,
     probe_lock: TaskLock,
@@ -97,11 +100,18 @@ pub fn load_stored_map(meta: &MetaStore) -> GroupMap {
 }
 
 impl Gossip {
-    pub(super) fn new(cluster: &Cluster) -> Gossip {
-        Gossip {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        fence: &Rc<Fence>,
+        move_status: &Rc<MoveStatus>,
+    ) -> Rc<Gossip> {
+        let cluster = &node.cluster;
+        Rc::new(Gossip {
+            node: node.clone(),
+            fence: fence.clone(),
+            move_status: move_status.clone(),
             next_round_ms: Cell::new(0),
             round_lock: TaskLock::default(),
-            is_first_round_due: Cell::new(!cluster.group_map.borrow().is_empty()),
             leaderless_groups: RefCell::default(),
             probe_lock: TaskLock::default(),
             member_cursors: RefCell::default(),
@@ -110,18 +120,14 @@ impl Gossip {
             pubsub_relay_map_version: Cell::new(0),
             store_lock: TaskLock::default(),
             routes: RefCell::default(),
-        }
-    }
-
-    pub(super) fn is_first_round_due(&self) -> bool {
-        self.is_first_round_due.get()
+        })
     }
 }
 
-impl Groups {
+impl Gossip {
     /// Builds this node's view of all groups.
     pub fn topology(&self) -> Topology {
-        let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
+        let (map, catalog) = (self.node.map(), self.node.catalog());
         let mut local = self.local_group_view();
         local.home_range.end = local
             .home_range
@@ -134,19 +140,14 @@ impl Groups {
             peer.destination_group
                 .is_some_and(|id| map.ids().any(|known| known == id))
         };
-        let members = self.group().state().members;
-        let catalog_digest = self
-            .catalog_digest
-            .get()
-            .unwrap_or_else(|| catalog.shared_digest());
-        self.catalog_digest.set(Some(catalog_digest));
+        let members = self.node.group().state().members;
         Topology {
             moved_member_ids: members
                 .iter()
                 .filter(is_listed)
                 .map(|peer| peer.member.id)
                 .collect(),
-            is_bootstrapping: self.is_bootstrapping(),
+            is_bootstrapping: self.node.is_bootstrapping(),
             has_unowned_keys: catalog.has_unowned_keys(),
             locked_slot_count: catalog.locked_slots().map_or(0, SlotSet::count),
             decision_count: catalog.decisions().count(),
@@ -154,7 +155,7 @@ impl Groups {
             is_split_undecided: catalog.undecided_split().is_some()
                 || catalog.awaited_split().is_some(),
             newly_split_group: map.newly_split_group(),
-            catalog_digest,
+            catalog_digest: self.node.shared_catalog_digest(),
             is_cluster_scope: catalog.is_cluster_scope(),
             local,
             others,
@@ -162,14 +163,15 @@ impl Groups {
     }
 
     /// Updates the group map for the splits and moves in this node's log.
-    pub(super) fn apply_split_decisions(&self) {
-        let (mut map, catalog) = (self.cluster.group_map.borrow_mut(), self.catalog());
+    pub fn apply_split_decisions(&self) {
+        let (mut map, catalog) = (self.node.map_mut(), self.node.catalog());
         let changes = map.version();
-        match self.cluster.local.is_witness {
+        match self.node.cluster.local.is_witness {
             // A witness stores no payloads, so it cannot read how a split ended. It assumes an abort: if the new group
             // did get its slots, the leader's gossip reports that group.
             true => map.resolve_undecided_splits(|_| {
-                self.group()
+                self.node
+                    .group()
                     .split_in_progress()
                     .is_none()
                     .then_some(SplitDecision::Aborted)
@@ -187,13 +189,13 @@ impl Groups {
             map.clear_if_single_group();
         }
         if map.version() != changes {
-            self.forwarder.borrow_mut().schedule_poll();
+            self.node.on_map_change();
         }
     }
 
     /// The routes, if they have changed since the last call.
     pub fn take_changed_routes(&self) -> Option<Routes> {
-        let map = self.cluster.group_map.borrow();
+        let map = self.node.map();
         let mut routes = Vec::new();
         for id in map.ids() {
             let leader = map.leader(id).map(|leader| leader.address.client());
@@ -205,26 +207,12 @@ impl Groups {
         }
         routes.sort();
         let routes = Routes(routes.into());
-        (self.gossip.routes.replace(routes.clone()) != routes).then_some(routes)
-    }
-
-    /// The leader of a group: its id and its address.
-    pub(super) fn leader_of(&self, id: u16) -> Option<(u64, NodeAddress)> {
-        if id == self.group().id() {
-            let leader = self
-                .group()
-                .leader()
-                .filter(|_| self.group().has_quorum())?;
-            return Some((leader.id, address_of(&leader)));
-        }
-        let map = self.cluster.group_map.borrow();
-        map.leader(id)
-            .map(|leader| (leader.id, leader.address.clone()))
+        (self.routes.replace(routes.clone()) != routes).then_some(routes)
     }
 
     /// The current view of this node's group.
     fn local_group_view(&self) -> GroupView {
-        let (state, catalog) = (self.group().state(), self.catalog());
+        let (state, catalog) = (self.node.group().state(), self.node.catalog());
         let leads = state.leader == Some(state.node_id);
         let member = |peer: &MemberState| MemberView {
             id: peer.member.id,
@@ -232,7 +220,7 @@ impl Groups {
             zone: peer.member.zone.clone(),
             voter: peer.is_voter,
             is_witness: peer.member.is_witness,
-            reachable: !leads || self.rpc().is_reachable(peer),
+            reachable: !leads || self.node.rpc().is_reachable(peer),
             last_contact_ms: None,
             matched_index: peer.matched_index,
         };
@@ -240,22 +228,18 @@ impl Groups {
             .members
             .iter()
             .filter(|peer| peer.destination_group.is_none());
-        let (key_count, bytes) = self.usage.borrow().size();
+        let (key_count, bytes) = self.node.usage().size();
         let mut slots = catalog.home_range();
-        if slots.start != self.group().id() || slots.count() == 0 {
-            slots = self
-                .cluster
-                .group_map
-                .borrow()
-                .home_range_around(self.group().id());
-            slots.start = self.group().id();
+        if slots.start != self.node.group().id() || slots.count() == 0 {
+            slots = self.node.map().home_range_around(self.node.group().id());
+            slots.start = self.node.group().id();
         }
         let leader_id = state.leader.filter(|_| state.has_quorum);
         GroupView {
             home_range: slots,
             slots: SlotSet::all(),
-            outgoing: self.outgoing_move_report(&catalog),
-            epoch: self.group().epoch(),
+            outgoing: self.move_status.report(&catalog),
+            epoch: self.node.group().epoch(),
             is_undecided: false,
             term: display_term(state.term),
             leader_id,
@@ -263,7 +247,7 @@ impl Groups {
             key_count,
             bytes,
             revision: catalog.revision(),
-            age_ms: leader_id.and(self.group().last_contact_ms()),
+            age_ms: leader_id.and(self.node.group().last_contact_ms()),
         }
     }
 
@@ -274,99 +258,102 @@ impl Groups {
     }
 
     fn has_local_report(&self) -> bool {
-        let slots = self.catalog.borrow().home_range();
-        (1..crate::base::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
+        let slots = self.node.catalog().home_range();
+        (1..crate::base::slot::SLOTS).contains(&slots.count())
+            && slots.start == self.node.group().id()
+    }
+
+    pub fn serve_gossip(self: Rc<Self>, request: &[u8], body: &[u8]) -> Bytes {
+        self.serve_reports(
+            body.first() == Some(&1),
+            GossipCaller::from_request(request),
+        )
     }
 
     /// Serves a request for reports. A caller whose group may have continued in a later epoch, or that may have missed
     /// a split, gets the whole group map instead of this group's report alone.
-    pub(super) fn serve_reports(
-        self: Rc<Self>,
-        full_map: bool,
-        caller: Option<GossipCaller>,
-    ) -> Bytes {
+    fn serve_reports(self: Rc<Self>, full_map: bool, caller: Option<GossipCaller>) -> Bytes {
         let Some(caller) = caller else {
             return ok_response(&self.encode_reports(full_map));
         };
-        let known = self.cluster.group_map.borrow().epoch(caller.group);
+        let known = self.node.map().epoch(caller.group);
         let may_be_outdated = known != Some(caller.epoch)
-            || self
-                .cluster
-                .group_map
-                .borrow()
-                .may_claim_next_groups_slots(caller.group);
+            || self.node.map().may_claim_next_groups_slots(caller.group);
         let response = ok_response(&self.encode_reports(full_map || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
                 // Query the caller in return. Omit this node's identity, or two nodes that do not know each other would
                 // query each other endlessly.
-                let mut request = self.request_header(PeerCall::GroupReports);
+                let mut request = self.node.request_header(PeerCall::GroupReports);
                 request.put_u8(true.into());
-                self.receive_reports(self.rpc().transport.call(&caller.address, request.freeze()))
-                    .await;
+                self.receive_reports(
+                    self.node
+                        .rpc()
+                        .transport
+                        .call(&caller.address, request.freeze()),
+                )
+                .await;
             });
         }
         response
     }
 
     /// Encodes the report of this node's group and, with `full_map`, those of all others.
-    pub(super) fn encode_reports(&self, full_map: bool) -> Vec<u8> {
+    pub fn encode_reports(&self, full_map: bool) -> Vec<u8> {
         let mut reports: Vec<GroupView> = self.local_report().into_iter().collect();
         if full_map {
-            let mut known = self.cluster.group_map.borrow().reports();
+            let mut known = self.node.map().reports();
             known.retain(|group| reports.iter().all(|local| local.id() != group.id()));
             reports.extend(known);
         }
-        group_map::encode(&reports, self.cluster.group_map.borrow().owners())
+        group_map::encode(&reports, self.node.map().owners())
     }
 
     /// Merges another node's encoded reports into the map.
-    pub(super) fn merge_reports(self: &Rc<Self>, reports: &[u8]) {
-        self.cluster.group_map.borrow_mut().merge_encoded(reports);
-        self.fence_if_superseded();
-        self.forwarder.borrow_mut().schedule_poll();
-        self.rpc().sequencer.parker().notify();
+    pub fn merge_reports(self: &Rc<Self>, reports: &[u8]) {
+        self.node.map_mut().merge_encoded(reports);
+        self.fence.fence_if_superseded();
+        self.node.on_map_change();
     }
 
     /// Updates the pub/sub relay if the set of groups has changed, so that a new group receives published messages at
     /// once. Cheap if the set is unchanged.
-    pub(super) fn add_new_groups_to_pubsub_relay(&self) {
-        if self.gossip.pubsub_relay_map_version.get() != self.cluster.group_map.borrow().version() {
+    pub fn add_new_groups_to_pubsub_relay(&self) {
+        if self.pubsub_relay_map_version.get() != self.node.map().version() {
             self.update_pubsub_relay();
         }
     }
 
     fn update_pubsub_relay(&self) {
-        let map = self.cluster.group_map.borrow();
-        self.gossip.pubsub_relay_map_version.set(map.version());
+        let map = self.node.map();
+        self.pubsub_relay_map_version.set(map.version());
         let members = map
             .members()
             .map(|(group, peer)| (group, peer.id, peer.address.clone()));
-        self.rpc().relay.set_group_nodes(members.collect());
+        self.node.rpc().relay.set_group_nodes(members.collect());
     }
 
-    pub(super) fn gossip_when_due(self: &Rc<Self>) {
-        let has_groups =
-            !self.cluster.group_map.borrow().is_empty() || self.catalog().is_partitioned();
+    pub fn gossip_when_due(self: &Rc<Self>) {
+        let has_groups = !self.node.map().is_empty() || self.node.catalog().is_partitioned();
         // An aborted split or a retired group may have left an outdated map on disk.
-        let has_stored = !self.is_map_stored() || self.gossip.is_first_round_due();
-        if !has_groups && !has_stored && !self.gossip.awaits_first_report.get() {
+        let has_stored = !self.is_map_stored() || self.fence.is_first_round_due();
+        if !has_groups && !has_stored && !self.awaits_first_report.get() {
             return;
         }
-        if !self.gossip.leaderless_groups.borrow().is_empty()
-            && let Some(probing) = self.gossip.probe_lock.try_lock()
+        if !self.leaderless_groups.borrow().is_empty()
+            && let Some(probing) = self.probe_lock.try_lock()
         {
-            let groups = self.clone();
+            let gossip = self.clone();
             rt::spawn(async move {
-                groups.probe_leaderless_groups().await;
+                gossip.probe_leaderless_groups().await;
                 drop(probing);
             });
         }
         if let Some(report) = self.local_report() {
-            self.cluster.group_map.borrow_mut().merge(report);
+            self.node.map_mut().merge(report);
         }
         self.store_map_if_changed();
-        let map = self.cluster.group_map.borrow();
+        let map = self.node.map();
         let is_complete = !map.has_unmapped_slots() && map.ids().all(|id| map.has_had_leader(id));
         drop(map);
         let now_ms = clock::monotonic_ms();
@@ -376,35 +363,35 @@ impl Groups {
         } else {
             GOSSIP_INTERVAL_MS * 3 / 4
         };
-        if now_ms + early_ms < self.gossip.next_round_ms.get() {
+        if now_ms + early_ms < self.next_round_ms.get() {
             return;
         }
-        let Some(round) = self.gossip.round_lock.try_lock() else {
+        let Some(round) = self.round_lock.try_lock() else {
             return;
         };
-        self.gossip.next_round_ms.set(now_ms + GOSSIP_INTERVAL_MS);
-        let groups = self.clone();
+        self.next_round_ms.set(now_ms + GOSSIP_INTERVAL_MS);
+        let gossip = self.clone();
         rt::spawn(async move {
-            groups.run_gossip_round().await;
-            if groups.gossip.is_first_round_due() {
+            gossip.run_gossip_round().await;
+            if gossip.fence.is_first_round_due() {
                 // Any member of a leaderless group may know that this node's group was replaced.
-                groups.probe_leaderless_groups().await;
-                groups.gossip.is_first_round_due.set(false);
-                groups.update_admission_gate();
+                gossip.probe_leaderless_groups().await;
+                gossip.fence.on_first_round_done();
             }
             drop(round);
         });
     }
 
     async fn run_gossip_round(self: &Rc<Self>) {
-        let local = self.group().id();
-        if let Some((id, leader)) = self.leader_of(local)
-            && id != self.cluster.local.id
+        let local = self.node.group().id();
+        if let Some((id, leader)) = self.node.leader_of(local)
+            && id != self.node.cluster.local.id
         {
-            self.gossip.leaderless_groups.take();
+            self.leaderless_groups.take();
             // Use the peer connection class of the eventually consistent databases. An RPC on the connection for
             // forwarded writes would make the leader notify this node of every commit.
             let call = self
+                .node
                 .rpc()
                 .transport
                 .call_on_eventual_consistency_connection(
@@ -415,24 +402,17 @@ impl Groups {
             return;
         }
         // A node that started from another node's checkpoint has seen no split entry, and may know only its own group.
-        if self.cluster.group_map.borrow().has_unmapped_slots() {
+        if self.node.map().has_unmapped_slots() {
             self.poll_group(local, false).await;
         }
-        let ids: Vec<u16> = self
-            .cluster
-            .group_map
-            .borrow()
-            .ids()
-            .filter(|id| *id != local)
-            .collect();
+        let ids: Vec<u16> = self.node.map().ids().filter(|id| *id != local).collect();
         let poll = async |id| self.poll_group(id, true).await || self.poll_group(id, false).await;
         let polled = join_all(ids.iter().copied().map(poll)).await;
         let leaderless = ids
             .into_iter()
             .zip(polled)
             .filter(|(_, has_leader)| !has_leader);
-        self.gossip
-            .leaderless_groups
+        self.leaderless_groups
             .replace(leaderless.map(|(id, _)| id).collect());
     }
 
@@ -440,25 +420,23 @@ impl Groups {
     async fn probe_leaderless_groups(self: &Rc<Self>) {
         let probe = async |(id, to): (u16, NodeAddress)| {
             let call = self
+                .node
                 .rpc()
                 .transport
                 .call(&to, self.build_reports_request(false, Some(id)));
-            if self.receive_reports(call).await && self.leader_of(id).is_some() {
-                self.gossip.leaderless_groups.borrow_mut().remove(&id);
+            if self.receive_reports(call).await && self.node.leader_of(id).is_some() {
+                self.leaderless_groups.borrow_mut().remove(&id);
             }
         };
         join_all(self.leaderless_members().into_iter().map(probe)).await;
     }
 
     fn leaderless_members(&self) -> Vec<(u16, NodeAddress)> {
-        let (map, leaderless) = (
-            self.cluster.group_map.borrow(),
-            self.gossip.leaderless_groups.borrow(),
-        );
+        let (map, leaderless) = (self.node.map(), self.leaderless_groups.borrow());
         let is_probed = |id: &u16| leaderless.contains(id) && map.epoch(*id).is_some();
         let members = map
             .members()
-            .filter(|(id, peer)| is_probed(id) && peer.address != self.cluster.address);
+            .filter(|(id, peer)| is_probed(id) && peer.address != self.node.cluster.address);
         members
             .map(|(id, peer)| (id, peer.address.clone()))
             .collect()
@@ -466,41 +444,41 @@ impl Groups {
 
     /// Requests a report from group `id`: from its leader if `prefers_leader` is set and the leader is known, otherwise
     /// from its next member in round-robin order. Returns whether the group's leader is known afterwards.
-    pub(super) async fn poll_group(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
-        let leader = self.leader_of(id).filter(|_| prefers_leader);
+    pub async fn poll_group(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
+        let leader = self.node.leader_of(id).filter(|_| prefers_leader);
         let Some(to) = leader
             .map(|(_, address)| address)
             .or_else(|| self.next_member_to_poll(id))
         else {
             return false;
         };
-        self.poll_node(&to).await && self.leader_of(id).is_some()
+        self.poll_node(&to).await && self.node.leader_of(id).is_some()
     }
 
     /// Requests a report from the node at `address`. Returns whether it responded.
-    pub(super) async fn poll_node(self: &Rc<Self>, address: &NodeAddress) -> bool {
-        let full_map = self.cluster.group_map.borrow().has_unmapped_slots();
+    pub async fn poll_node(self: &Rc<Self>, address: &NodeAddress) -> bool {
+        let full_map = self.node.map().has_unmapped_slots();
         let request = self.build_reports_request(full_map, None);
-        self.receive_reports(self.rpc().transport.call(address, request))
+        self.receive_reports(self.node.rpc().transport.call(address, request))
             .await
     }
 
     /// Picks a group's members round-robin. The members of a group without a leader may have new addresses, so the
     /// nodes that peer discovery has found are tried too.
-    pub(super) fn next_member_to_poll(&self, id: u16) -> Option<NodeAddress> {
-        let map = self.cluster.group_map.borrow();
+    pub fn next_member_to_poll(&self, id: u16) -> Option<NodeAddress> {
+        let map = self.node.map();
         let leader = map.leader(id).map(|leader| leader.id);
         let members = map.members().filter(|(group, _)| *group == id);
         let others = members.filter(|(_, peer)| !peer.is_witness && Some(peer.id) != leader);
         let mut candidates: Vec<NodeAddress> =
             others.map(|(_, peer)| peer.address.clone()).collect();
-        if let (Some(finder), None) = (&self.cluster.discovery, leader) {
+        if let (Some(finder), None) = (&self.node.cluster.discovery, leader) {
             let is_new =
                 |found: &NodeAddress| map.members().all(|(_, peer)| peer.address != *found);
             candidates.extend(finder.addresses().into_iter().filter(is_new));
         }
-        candidates.retain(|address| *address != self.cluster.address);
-        let mut member_cursors = self.gossip.member_cursors.borrow_mut();
+        candidates.retain(|address| *address != self.node.cluster.address);
+        let mut member_cursors = self.member_cursors.borrow_mut();
         let cursor = member_cursors
             .entry(id)
             .and_modify(|cursor| *cursor += 1)
@@ -510,17 +488,17 @@ impl Groups {
     }
 
     fn build_reports_request(&self, full_map: bool, claimed_group: Option<u16>) -> Bytes {
-        let mut request = self.request_header(PeerCall::GroupReports);
+        let mut request = self.node.request_header(PeerCall::GroupReports);
         // A node that has not replayed its log cannot send its epoch. It requests the whole map, to learn whether its
         // group has continued in a later epoch.
         let has_identity = self.has_local_report();
-        request.put_u8((full_map || !has_identity || self.gossip.is_first_round_due()).into());
+        request.put_u8((full_map || !has_identity || self.fence.is_first_round_due()).into());
         if has_identity {
             let caller = GossipCaller {
-                group: self.group().id(),
-                epoch: self.group().epoch(),
+                group: self.node.group().id(),
+                epoch: self.node.group().epoch(),
                 claimed_group,
-                address: self.cluster.address.clone(),
+                address: self.node.cluster.address.clone(),
             };
             caller.encode(&mut request);
         }
@@ -536,39 +514,40 @@ impl Groups {
         let Some(reports) = response.as_deref().and_then(rpc::parse_ok) else {
             return false;
         };
-        self.gossip.awaits_first_report.set(false);
+        self.awaits_first_report.set(false);
         self.merge_reports(reports);
         true
     }
 
     /// Whether the persisted group map has the same groups and members as the one in memory.
-    pub(super) fn is_map_stored(&self) -> bool {
-        *self.gossip.stored_map.borrow() == self.cluster.group_map.borrow().encode_for_storage()
+    pub fn is_map_stored(&self) -> bool {
+        *self.stored_map.borrow() == self.node.map().encode_for_storage()
     }
 
     /// If a group's members have changed, updates the pub/sub relay and persists the map. A node that restarts without
     /// a quorum cannot apply the splits in its log. It then needs the persisted map to find the other groups, and to
     /// ask them whether its own group was replaced.
-    pub(super) fn store_map_if_changed(self: &Rc<Self>) {
-        if self.is_map_stored() || self.has_stopped() {
+    pub fn store_map_if_changed(self: &Rc<Self>) {
+        if self.is_map_stored() || self.node.has_stopped() {
             return;
         }
-        let Some(storing) = self.gossip.store_lock.try_lock() else {
+        let Some(storing) = self.store_lock.try_lock() else {
             return;
         };
         self.update_pubsub_relay();
-        let (groups, encoded_map) = (
-            self.clone(),
-            self.cluster.group_map.borrow().encode_for_storage(),
-        );
+        let (gossip, encoded_map) = (self.clone(), self.node.map().encode_for_storage());
         rt::spawn(async move {
-            let put = groups.cluster.meta.put(GROUP_MAP_KEY, encoded_map.clone());
-            match groups.unless_stopped(put).await {
-                Some(Ok(())) => drop(groups.gossip.stored_map.replace(encoded_map)),
+            let put = gossip
+                .node
+                .cluster
+                .meta
+                .put(GROUP_MAP_KEY, encoded_map.clone());
+            match gossip.node.unless_stopped(put).await {
+                Some(Ok(())) => drop(gossip.stored_map.replace(encoded_map)),
                 Some(Err(error)) => {
                     tracing::warn!("cannot persist the map of the groups: {error}");
                     let backoff = rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS));
-                    groups.unless_stopped(backoff).await;
+                    gossip.node.unless_stopped(backoff).await;
                 }
                 None => {}
             }

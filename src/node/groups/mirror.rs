@@ -11,58 +11,83 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
+use super::gossip::Gossip;
+use super::local_node::CONDITION_POLL_INTERVAL;
+use super::local_node::LocalNode;
+use super::local_node::ok_response;
+use super::task_lock::TaskLock;
 use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::catalog::{CatalogChange, version};
 use crate::command::group_split;
 use crate::command::handover::BUMP_REVISION_ID;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
-use crate::raft::PeerCall;
+use crate::raft::{PeerCall, response};
 use crate::rt::{self, net};
 
-use super::{CONDITION_POLL_INTERVAL, Groups, ok_response};
+pub struct CatalogMirror {
+    node: Rc<LocalNode>,
+    gossip: Rc<Gossip>,
+    lock: TaskLock,
+}
 
-impl Groups {
+impl CatalogMirror {
+    pub fn new(node: &Rc<LocalNode>, gossip: &Rc<Gossip>) -> Rc<CatalogMirror> {
+        Rc::new(CatalogMirror {
+            node: node.clone(),
+            gossip: gossip.clone(),
+            lock: TaskLock::default(),
+        })
+    }
+
     /// On the first group's leader: waits until the other groups have fetched its catalog changes so far, or until a
     /// timeout. Returns the shared catalog's revision.
-    pub(super) async fn propagate_catalog(self: &Rc<Self>) -> u64 {
+    pub async fn propagate_catalog(self: &Rc<Self>) -> u64 {
         let Ok(Reply::Int(revision)) = self
+            .node
             .run_internal_command(group_split::CATALOG_REVISION_ID, &[])
             .await
         else {
             return 0;
         };
         let revision = revision as u64;
-        let has_arrived = || self.catalog.borrow().revision() >= revision;
-        self.wait_until(SHARED_CATALOG_WAIT_MS, has_arrived).await;
+        let has_arrived = || self.node.catalog().revision() >= revision;
+        self.node
+            .wait_until(SHARED_CATALOG_WAIT_MS, has_arrived)
+            .await;
         let notify = async |id: u16| -> Option<()> {
-            if self.leader_of(id).is_none() {
-                self.poll_group(id, true).await;
+            if self.node.leader_of(id).is_none() {
+                self.gossip.poll_group(id, true).await;
             }
-            let mut request = self.request_header(PeerCall::UpdateSharedCatalog);
+            let mut request = self.node.request_header(PeerCall::UpdateSharedCatalog);
             request.put_u64_le(revision);
-            self.call_node(&self.leader_of(id)?.1, request)
+            self.node
+                .call_node(&self.node.leader_of(id)?.1, request)
                 .await
                 .ok()
                 .map(drop)
         };
-        let others: Vec<u16> = self
-            .cluster
-            .group_map
-            .borrow()
-            .ids()
-            .filter(|id| *id != 0)
-            .collect();
+        let others: Vec<u16> = self.node.map().ids().filter(|id| *id != 0).collect();
         let timeout = Duration::from_millis(SHARED_CATALOG_WAIT_MS);
         net::with_timeout(timeout, join_all(others.into_iter().map(notify))).await;
         revision
     }
 
+    pub fn serve_shared_catalog(&self) -> Bytes {
+        if self.node.cluster.local.is_witness {
+            return response::unsupported();
+        }
+        ok_response(&self.node.catalog().copy_shared_rows().to_bytes())
+    }
+
     /// Responds with the change that brings another group's shared catalog up to date. `inventory` holds the hashes of
     /// that group's catalog rows.
     pub fn serve_catalog_difference(&self, inventory: &[u8]) -> Bytes {
-        let catalog = self.catalog();
-        if self.group().id() != 0 || catalog.group_id() != 0 || self.cluster.local.is_witness {
+        let catalog = self.node.catalog();
+        if self.node.group().id() != 0
+            || catalog.group_id() != 0
+            || self.node.cluster.local.is_witness
+        {
             return rpc::error("this node does not have the shared catalog");
         }
         match CatalogChange::from_bytes(inventory) {
@@ -76,8 +101,8 @@ impl Groups {
         let Ok(revision) = body.try_get_u64_le() else {
             return rpc::error("truncated request");
         };
-        while self.catalog().revision() < revision {
-            let Some(_mirroring) = self.catalog_mirror_lock.try_lock() else {
+        while self.node.catalog().revision() < revision {
+            let Some(_mirroring) = self.lock.try_lock() else {
                 rt::sleep(CONDITION_POLL_INTERVAL).await;
                 continue;
             };
@@ -92,24 +117,23 @@ impl Groups {
     /// recovery of the first group may have set it back, and the others fetch only higher revisions.
     fn raise_catalog_revision(self: &Rc<Self>) {
         let (highest, catalog) = (
-            self.cluster.group_map.borrow().highest_catalog_revision(),
-            self.catalog(),
+            self.node.map().highest_catalog_revision(),
+            self.node.catalog(),
         );
         let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
-        let Some(mirroring) = is_due
-            .then(|| self.catalog_mirror_lock.try_lock())
-            .flatten()
-        else {
+        let Some(mirroring) = is_due.then(|| self.lock.try_lock()).flatten() else {
             return;
         };
-        let groups = self.clone();
+        let mirror = self.clone();
         rt::spawn(async move {
             // Read the revision through the log first: the local catalog may merely be stale.
-            let local = groups
+            let local = mirror
+                .node
                 .run_internal_command(group_split::CATALOG_REVISION_ID, &[])
                 .await;
             if matches!(local, Ok(Reply::Int(local)) if (local as u64) < highest) {
-                groups
+                mirror
+                    .node
                     .run_internal_command(BUMP_REVISION_ID, &[highest.to_string().as_bytes()])
                     .await
                     .ok();
@@ -119,17 +143,17 @@ impl Groups {
     }
 
     /// On a leader: fetches the shared catalog if the first group reports a higher revision.
-    pub(super) fn sync_shared_catalog_if_stale(self: &Rc<Self>) {
-        if self.group().id() == 0 {
+    pub fn sync_shared_catalog_if_stale(self: &Rc<Self>) {
+        if self.node.group().id() == 0 {
             return self.raise_catalog_revision();
         }
-        let (first, catalog) = (self.cluster.group_map.borrow().report(0), self.catalog());
+        let (first, catalog) = (self.node.map().report(0), self.node.catalog());
         let is_ahead = first
             .is_some_and(|first| first.leader_id.is_some() && first.revision > catalog.revision());
-        if is_ahead && let Some(mirroring) = self.catalog_mirror_lock.try_lock() {
-            let groups = self.clone();
+        if is_ahead && let Some(mirroring) = self.lock.try_lock() {
+            let mirror = self.clone();
             rt::spawn(async move {
-                groups.fetch_shared_catalog().await;
+                mirror.fetch_shared_catalog().await;
                 drop(mirroring);
             });
         }
@@ -137,13 +161,13 @@ impl Groups {
 
     /// Fetches and applies the first group's changes. Returns `None` unless this group's catalog has advanced.
     async fn fetch_shared_catalog(self: &Rc<Self>) -> Option<()> {
-        let catalog = Some(self.catalog()).filter(|catalog| catalog.group_id() != 0)?;
-        if self.leader_of(0).is_none() {
-            self.poll_group(0, true).await;
+        let catalog = Some(self.node.catalog()).filter(|catalog| catalog.group_id() != 0)?;
+        if self.node.leader_of(0).is_none() {
+            self.gossip.poll_group(0, true).await;
         }
-        let mut request = self.request_header(PeerCall::CatalogDifference);
+        let mut request = self.node.request_header(PeerCall::CatalogDifference);
         request.put_slice(&catalog.shared_row_hashes().to_bytes());
-        let call = self.call_node(&self.leader_of(0)?.1, request);
+        let call = self.node.call_node(&self.node.leader_of(0)?.1, request);
         let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
             .await?
             .ok()?;
@@ -161,20 +185,22 @@ impl Groups {
         // The change needs a cluster version that the first group already has. This group upgrades to it even if one of
         // its members is down.
         if needed_version > catalog.version() {
-            self.cluster.first_group_version.set(needed_version);
-            let is_upgraded = || self.catalog.borrow().version() >= needed_version;
-            let upgraded = self.wait_until(SHARED_CATALOG_WAIT_MS, is_upgraded);
+            self.node.cluster.first_group_version.set(needed_version);
+            let is_upgraded = || self.node.catalog().version() >= needed_version;
+            let upgraded = self.node.wait_until(SHARED_CATALOG_WAIT_MS, is_upgraded);
             upgraded.await.then_some(())?;
         }
         let arguments = [base.to_string().into_bytes(), difference.to_vec()];
-        self.run_internal_command(
-            group_split::MIRROR_CATALOG_ID,
-            &[&arguments[0], &arguments[1]],
-        )
-        .await
-        .ok()?;
-        let has_advanced = || self.catalog.borrow().revision() > base;
-        self.wait_until(SHARED_CATALOG_WAIT_MS, has_advanced)
+        self.node
+            .run_internal_command(
+                group_split::MIRROR_CATALOG_ID,
+                &[&arguments[0], &arguments[1]],
+            )
+            .await
+            .ok()?;
+        let has_advanced = || self.node.catalog().revision() > base;
+        self.node
+            .wait_until(SHARED_CATALOG_WAIT_MS, has_advanced)
             .await
             .then_some(())
     }

@@ -17,6 +17,11 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
+use super::gossip::Gossip;
+use super::local_node::LocalNode;
+use super::local_node::ok_response;
+use super::mirror::CatalogMirror;
+use super::transactions::Locks;
 use crate::base::error::Unavailable;
 use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::command::cross_group::{MISROUTED_REPLY, carries_part};
@@ -32,9 +37,28 @@ use crate::node::order::remote::{
 };
 use crate::raft::response::OK;
 
-use super::{Groups, ok_response};
+pub struct ForwardedCommandServer {
+    node: Rc<LocalNode>,
+    gossip: Rc<Gossip>,
+    locks: Rc<Locks>,
+    mirror: Rc<CatalogMirror>,
+}
 
-impl Groups {
+impl ForwardedCommandServer {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        gossip: &Rc<Gossip>,
+        locks: &Rc<Locks>,
+        mirror: &Rc<CatalogMirror>,
+    ) -> Rc<ForwardedCommandServer> {
+        Rc::new(ForwardedCommandServer {
+            node: node.clone(),
+            gossip: gossip.clone(),
+            locks: locks.clone(),
+            mirror: mirror.clone(),
+        })
+    }
+
     /// Executes forwarded commands. They are queued before this function returns, so successive RPCs run in their order
     /// of arrival.
     pub fn serve_forwarded_commands(
@@ -43,37 +67,39 @@ impl Groups {
         id: Option<CallId>,
     ) -> LocalBoxFuture<'static, Bytes> {
         let header = body.first_chunk::<3>();
-        let is_local_group = |header: &&[u8; 3]| header[..2] == self.group().id().to_le_bytes();
+        let is_local_group =
+            |header: &&[u8; 3]| header[..2] == self.node.group().id().to_le_bytes();
         let Some([_, _, is_shared]) = header
             .filter(is_local_group)
-            .filter(|_| self.is_leader_with_quorum() && self.awaited_split().is_none())
-            .filter(|_| !self.rpc().sequencer.is_quarantined())
-            .filter(|_| id.is_none_or(|id| self.rpc().may_accept_call(&id)))
+            .filter(|_| self.node.is_leader_with_quorum() && self.node.awaited_split().is_none())
+            .filter(|_| !self.node.rpc().sequencer.is_quarantined())
+            .filter(|_| id.is_none_or(|id| self.node.rpc().may_accept_call(&id)))
             .copied()
         else {
             return Box::pin(ready(self.build_response(STATUS_REFUSED, 0, true, &[])));
         };
         let (commands, sender) = (body.slice(3..), id.map(|id| id.sender));
         let request = self
+            .locks
             .admit_locks(commands.clone(), sender)
             .and_then(|request| self.check_admission(request));
         let Some(served) =
-            request.and_then(|one| self.rpc().sequencer.submit_proxied_request(one, id))
+            request.and_then(|one| self.node.rpc().sequencer.submit_proxied_request(one, id))
         else {
             return Box::pin(ready(rpc::error("cannot parse the forwarded commands")));
         };
         Box::pin(async move {
-            let replies = match self.unless_stopped(served).await {
+            let replies = match self.node.unless_stopped(served).await {
                 Some(Ok(Some(replies))) => replies,
                 Some(Ok(None)) => return self.build_response(STATUS_REFUSED, 0, true, &[]),
                 Some(Err(_)) | None => return self.build_response(STATUS_UNKNOWN, 0, false, &[]),
             };
             let revision = match is_shared {
                 0 => 0,
-                _ => self.propagate_catalog().await,
+                _ => self.mirror.propagate_catalog().await,
             };
             let parsed = decode_replies(replies.clone()).unwrap_or_default().replies;
-            sender.inspect(|sender| self.update_lock_queue(&commands, *sender, &parsed));
+            sender.inspect(|sender| self.locks.update_lock_queue(&commands, *sender, &parsed));
             let has_moved = parsed
                 .iter()
                 .any(|reply| reply.is_empty() || reply == MISROUTED_REPLY);
@@ -83,7 +109,7 @@ impl Groups {
 
     fn build_response(&self, kind: u8, revision: u64, with_map: bool, replies: &[u8]) -> Bytes {
         let map = if with_map {
-            self.encode_reports(true)
+            self.gossip.encode_reports(true)
         } else {
             Vec::new()
         };
@@ -100,14 +126,14 @@ impl Groups {
     /// voters are reachable.
     fn check_admission(&self, request: Bytes) -> Option<Bytes> {
         if request.first()? & REQUEST_FLAG_ALL_VOTERS != 0
-            && self.rpc().acks.has_unreachable_voter()
+            && self.node.rpc().acks.has_unreachable_voter()
         {
             let error = Unavailable::NoReplicas.to_string();
             return rewrite_request(&request, REQUEST_FLAG_ALL_VOTERS, |_, out| {
                 append_error_command(&error, out)
             });
         }
-        match self.rpc().sequencer.is_memory_full() {
+        match self.node.rpc().sequencer.is_memory_full() {
             true => rewrite_request(&request, 0, append_write_when_memory_full),
             false => Some(request),
         }
@@ -118,7 +144,7 @@ impl Groups {
         let mut decode = || {
             body.try_get_u16_le()
                 .ok()
-                .filter(|id| *id == self.group().id())?;
+                .filter(|id| *id == self.node.group().id())?;
             let wait = ReplicaWait {
                 index: body.try_get_u64_le().ok()?,
                 replicas: body.try_get_u8().ok()?,
@@ -133,7 +159,7 @@ impl Groups {
             return rpc::error("this node is not of that group");
         };
         let timeout = Duration::from_millis(timeout_ms.min(WAIT_LONG_POLL_MS));
-        match self.rpc().acks.wait_for_replicas(wait, timeout).await {
+        match self.node.rpc().acks.wait_for_replicas(wait, timeout).await {
             Ok(count) => ok_response(&[count as u8]),
             Err(error) => rpc::error(&error.to_string()),
         }

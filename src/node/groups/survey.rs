@@ -25,7 +25,7 @@ use crate::raft::{PeerCall, PeerHandler, Transport};
 use crate::rt::{self, net};
 
 use super::caller::GossipCaller;
-use super::request_header;
+use super::local_node::request_header;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

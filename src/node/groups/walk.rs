@@ -1,8 +1,13 @@
 //! Iterates over the whole keyspace in *slices*: ranges of scan positions (key hashes), sized so that each takes about
 //! a millisecond to process.
 
+use super::local_node::{LocalNode, retryable_error};
 use crate::base::limits::KEYSPACE_WALK_STEP_KEYS_MAX;
+use crate::base::slot::SLOTS;
+use crate::command::group_split::MEASURE_SLOT_SIZES_ID;
 use crate::data::keyspace::ScanOrderRange;
+use crate::net::resp::owned::Reply;
+use crate::raft::MembershipChangeError;
 
 use super::usage::PartitioningStats;
 
@@ -43,6 +48,38 @@ impl KeyspaceWalk {
         // A slice whose start is not aligned to the requested size is smaller, so read back its actual prefix length.
         self.prefix_bits = self.slice.map_or(0, ScanOrderRange::prefix_bits);
     }
+}
+
+/// The size of one record in the reply to [`MEASURE_SLOT_SIZES_ID`]: a key's slot (u16) and its size in bytes (u64).
+const SIZE_RECORD_BYTES: usize = 10;
+
+/// Measures the data in each slot, in bytes.
+pub async fn slot_sizes(node: &LocalNode) -> Result<Vec<u64>, MembershipChangeError> {
+    let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new(&node.usage()));
+    while let Some(slice) = walk.current_slice() {
+        let Reply::Array(shard_replies) = node
+            .run_internal_command(
+                MEASURE_SLOT_SIZES_ID,
+                &[slice.to_u64().to_string().as_bytes()],
+            )
+            .await?
+        else {
+            return retryable_error("cannot weigh the slots");
+        };
+        let mut keys = 0;
+        for shard_reply in shard_replies {
+            let Reply::Bytes(records) = shard_reply else {
+                continue;
+            };
+            for [low, high, bytes @ ..] in records.as_chunks::<SIZE_RECORD_BYTES>().0 {
+                weights[usize::from(u16::from_le_bytes([*low, *high])) % SLOTS] +=
+                    u64::from_le_bytes(*bytes);
+                keys += 1;
+            }
+        }
+        walk.advance(keys);
+    }
+    Ok(weights)
 }
 
 #[cfg(test)]

@@ -152,7 +152,7 @@ impl RaftCore {
         let is_splitting = self
             .groups
             .as_ref()
-            .is_some_and(|groups| groups.is_splitting());
+            .is_some_and(|groups| groups.splits.is_splitting());
         if is_splitting || !self.sequencer.raft_status().0.is_active_leader() {
             return;
         }

@@ -40,7 +40,7 @@ impl RaftCore {
             owned_slots: Some(crate::base::slot_set::SlotSet::all()),
             ..Topology::default()
         };
-        groups.map_or_else(standalone, |groups| groups.topology())
+        groups.map_or_else(standalone, |groups| groups.gossip.topology())
     }
 
     /// How this node sees its cluster now.

@@ -262,7 +262,7 @@ pub(super) fn spawn_move_command(
     let groups = raft.groups.clone();
     rt::spawn(async move {
         let result = match groups {
-            Some(groups) => groups.run_move_command(command).await,
+            Some(groups) => groups.move_commands.clone().run_move_command(command).await,
             None => Err(NO_PEER_PORT.into()),
         };
         respond(result.map_or_else(CoreResponse::Refused, CoreResponse::Reply));

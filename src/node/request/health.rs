@@ -95,7 +95,7 @@ impl Engine {
         let checkpoint = raft.state_machine.store.newest();
         let lock_holders = self
             .groups()
-            .map_or(Vec::new(), |groups| groups.silent_lock_holders());
+            .map_or(Vec::new(), |groups| groups.resolver.silent_lock_holders());
         let console_url = console_url(&self.config, cluster.map(|cluster| &cluster.address));
         let mut fields: Fields = [
             ("ready", flag(is_ready && !self.is_loading())),

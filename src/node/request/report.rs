@@ -282,7 +282,9 @@ impl Engine {
         }
         self.outbox.configure(&self.config);
         if let Some(groups) = self.groups() {
-            groups.set_notification_classes(self.config.keyspace_events());
+            groups
+                .event_listener
+                .set_notification_classes(self.config.keyspace_events());
         }
         Logging::set_global_level(self.config.log_level());
         self.publish_split_statistics();
@@ -315,7 +317,7 @@ impl Engine {
                 rt::spawn(async move {
                     let remote = groups
                         .as_ref()
-                        .map(|groups| groups.wait_for_acks(wait, &written, timeout));
+                        .map(|groups| groups.forwarding.wait_for_acks(wait, &written, timeout));
                     let (local, remote) = join(
                         acks.wait_for_replicas(wait, timeout),
                         OptionFuture::from(remote),

@@ -120,10 +120,10 @@ impl Engine {
             .shard
             .as_ref()
             .map(|shard| shard.blocking_key_and_timeout_counts());
-        for (keys, timed) in local_waits
-            .into_iter()
-            .chain(self.groups().map(|groups| groups.remote_wait_counts()))
-        {
+        for (keys, timed) in local_waits.into_iter().chain(
+            self.groups()
+                .map(|groups| groups.waits.remote_wait_counts()),
+        ) {
             report.blocking_keys += keys;
             report.clients_with_timeout += timed;
         }

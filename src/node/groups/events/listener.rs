@@ -1,6 +1,6 @@
 //! The receiving end of event streams. A task follows each pair of a kind and a group.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,14 +17,18 @@ use crate::base::limits::{
     GROUP_DOWN_AFTER_MS, TRACKING_LEADERLESS_FLUSH_MS,
 };
 use crate::node::cluster::rpc;
-use crate::node::groups::{GroupOutput, Groups};
+use crate::node::groups::GroupOutput;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 
+use super::Output;
 use super::{EventFilter, EventKind, Poll};
+use crate::node::groups::gossip::Gossip;
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::waits::WaitQueues;
 
 #[derive(Default)]
-pub struct Listener {
+struct Listener {
     demands: BTreeMap<EventKind, Demand>,
     /// This node's `notify-keyspace-events`.
     classes: KeyspaceEvents,
@@ -75,10 +79,34 @@ impl PollOutcome {
     }
 }
 
-impl Groups {
+/// Polls the other groups for this node's clients.
+pub struct EventListener {
+    node: Rc<LocalNode>,
+    gossip: Rc<Gossip>,
+    output: Rc<Output>,
+    wait_queues: Rc<WaitQueues>,
+    listener: RefCell<Listener>,
+}
+
+impl EventListener {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        gossip: &Rc<Gossip>,
+        output: &Rc<Output>,
+        wait_queues: &Rc<WaitQueues>,
+    ) -> Rc<EventListener> {
+        Rc::new(EventListener {
+            node: node.clone(),
+            gossip: gossip.clone(),
+            output: output.clone(),
+            wait_queues: wait_queues.clone(),
+            listener: RefCell::default(),
+        })
+    }
+
     /// Follows all groups' events of this kind, for at least another [`EVENT_STREAM_IDLE_MS`].
     pub fn listen(self: &Rc<Self>, kind: EventKind) {
-        let (mut listener, now_ms) = (self.event_listener.borrow_mut(), clock::monotonic_ms());
+        let (mut listener, now_ms) = (self.listener.borrow_mut(), clock::monotonic_ms());
         let is_new = !listener.demands.contains_key(&kind);
         let demand = listener.demands.entry(kind).or_default();
         demand.renewed_ms = now_ms;
@@ -91,7 +119,7 @@ impl Groups {
 
     /// Applies `notify-keyspace-events` to the streams.
     pub fn set_notification_classes(&self, classes: KeyspaceEvents) {
-        let mut listener = self.event_listener.borrow_mut();
+        let mut listener = self.listener.borrow_mut();
         if std::mem::replace(&mut listener.classes, classes) != classes
             && let Some(demand) = listener.demands.get(&EventKind::Notification)
         {
@@ -103,24 +131,22 @@ impl Groups {
     }
 
     /// Starts and ends streams as groups and demands come and go.
-    pub(in crate::node::groups) fn update_event_demands(self: &Rc<Self>) {
+    pub fn update_event_demands(self: &Rc<Self>) {
         let (now_ms, mut new_streams) = (clock::monotonic_ms(), Vec::new());
-        self.event_listener
-            .borrow_mut()
-            .demands
-            .retain(|kind, demand| {
-                let is_wanted = now_ms <= demand.renewed_ms + EVENT_STREAM_IDLE_MS;
-                if is_wanted {
-                    self.update_streams(*kind, demand, now_ms, &mut new_streams);
-                } else {
-                    demand
-                        .streams
-                        .values()
-                        .for_each(|stream| stream.is_wanted.set(false));
-                    self.push_output(GroupOutput::Listening(*kind, false));
-                }
-                is_wanted
-            });
+        self.listener.borrow_mut().demands.retain(|kind, demand| {
+            let is_wanted = now_ms <= demand.renewed_ms + EVENT_STREAM_IDLE_MS;
+            if is_wanted {
+                self.update_streams(*kind, demand, now_ms, &mut new_streams);
+            } else {
+                demand
+                    .streams
+                    .values()
+                    .for_each(|stream| stream.is_wanted.set(false));
+                self.output
+                    .push_output(GroupOutput::Listening(*kind, false));
+            }
+            is_wanted
+        });
         // A task may run at once, and borrow the listener.
         for stream in new_streams {
             rt::spawn(self.clone().follow_group(stream));
@@ -134,11 +160,11 @@ impl Groups {
         now_ms: u64,
         new_streams: &mut Vec<Rc<Stream>>,
     ) {
-        let mut groups = BTreeSet::from_iter(self.cluster.group_map.borrow().ids());
+        let mut groups = BTreeSet::from_iter(self.node.map().ids());
         // The cores report the local group's events themselves, except to waits that span slots.
         match kind {
-            EventKind::ReadyKey => groups.insert(self.group().id()),
-            _ => groups.remove(&self.group().id()),
+            EventKind::ReadyKey => groups.insert(self.node.group().id()),
+            _ => groups.remove(&self.node.group().id()),
         };
         let oldest_ms = demand
             .streams
@@ -187,13 +213,13 @@ impl Groups {
             && (has_started || now_ms >= demand.since_ms + EVENT_STREAM_START_MS)
         {
             demand.is_announced = true;
-            self.push_output(GroupOutput::Listening(kind, true));
+            self.output.push_output(GroupOutput::Listening(kind, true));
         }
     }
 
     async fn follow_group(self: Rc<Self>, stream: Rc<Stream>) {
-        while stream.is_wanted.get() && !self.has_stopped() {
-            if let Some((_, leader)) = self.leader_of(stream.group) {
+        while stream.is_wanted.get() && !self.node.has_stopped() {
+            if let Some((_, leader)) = self.node.leader_of(stream.group) {
                 self.follow_source(&stream, &leader).await;
             }
             self.pause_and_find_leader(stream.group).await;
@@ -202,15 +228,15 @@ impl Groups {
 
     async fn pause_and_find_leader(self: &Rc<Self>, group: u16) {
         rt::sleep(Duration::from_millis(FORWARD_BACKOFF_MS_MAX)).await;
-        if group != self.group().id() {
-            self.poll_group(group, false).await;
+        if group != self.node.group().id() {
+            self.gossip.poll_group(group, false).await;
         }
     }
 
     /// Polls `source` until it ends the stream, or fails while its group has another leader.
     async fn follow_source(self: &Rc<Self>, stream: &Stream, source: &NodeAddress) {
         let (id, mut cursor) = (rand::random(), 0);
-        while stream.is_wanted.get() && !self.has_stopped() {
+        while stream.is_wanted.get() && !self.node.has_stopped() {
             let outcome = self.poll_source(stream, source, id, cursor).await;
             // Only the subscribers of notifications lose anything by a new stream, so only they wait for the old one.
             let mut is_patient = true;
@@ -237,14 +263,15 @@ impl Groups {
                     }
                     match stream.kind {
                         _ if events.is_empty() => {}
-                        EventKind::ReadyKey => self.waits.on_events(&events),
-                        kind => self.push_output(GroupOutput::Events(kind, events)),
+                        EventKind::ReadyKey => self.wait_queues.on_events(&events),
+                        kind => self.output.push_output(GroupOutput::Events(kind, events)),
                     }
                 }
             }
             let is_late = clock::monotonic_ms() >= stream.fresh_ms.get() + EVENT_SOURCE_TIMEOUT_MS;
             if (is_late || !is_patient)
                 && self
+                    .node
                     .leader_of(stream.group)
                     .is_some_and(|(_, leader)| leader != *source)
             {
@@ -261,10 +288,10 @@ impl Groups {
         cursor: u64,
     ) -> PollOutcome {
         let classes = match stream.kind {
-            EventKind::Notification => self.event_listener.borrow().classes,
+            EventKind::Notification => self.listener.borrow().classes,
             _ => KeyspaceEvents::default(),
         };
-        let mut request = self.request_header(PeerCall::PollKeyEvents);
+        let mut request = self.node.request_header(PeerCall::PollKeyEvents);
         let filter = EventFilter::new(stream.kind, classes);
         Poll {
             group: stream.group,
@@ -275,7 +302,7 @@ impl Groups {
         .encode(&mut request);
         let (sender, is_replaced) = oneshot::channel();
         stream.poll_in_flight.set(Some(sender));
-        let response = select(self.call_node(source, request), is_replaced);
+        let response = select(self.node.call_node(source, request), is_replaced);
         match net::with_timeout(Duration::from_millis(EVENT_SOURCE_TIMEOUT_MS), response).await {
             Some(Either::Left((Ok(response), _))) => {
                 PollOutcome::decode(&response).unwrap_or(PollOutcome::Ended)
@@ -294,8 +321,8 @@ impl Groups {
             return;
         }
         match kind {
-            EventKind::ReadyKey => self.waits.probe_all(),
-            kind => self.push_output(GroupOutput::Gap(kind)),
+            EventKind::ReadyKey => self.wait_queues.probe_all(),
+            kind => self.output.push_output(GroupOutput::Gap(kind)),
         }
     }
 }

@@ -25,9 +25,9 @@ use bytes::{Buf, BufMut};
 
 use crate::base::config::KeyspaceEvents;
 
-pub(super) use listener::Listener;
-pub use output::GroupOutput;
-pub(super) use source::Source;
+pub use listener::EventListener;
+pub use output::{GroupOutput, Output};
+pub use source::EventSource;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventKind {

@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::node::groups::{ForwardedCommandReply, Groups};
+use crate::node::groups::ForwardedCommandReply;
 use crate::shard::{Caller, WaiterId};
+use std::cell::RefCell;
+use std::rc::Rc;
 
 use super::EventKind;
+use crate::node::groups::local_node::LocalNode;
 
 /// The event loop handles these in order.
 pub enum GroupOutput {
@@ -25,14 +28,31 @@ pub enum GroupOutput {
     Listening(EventKind, bool),
 }
 
-impl Groups {
-    pub(in crate::node::groups) fn push_output(&self, output: GroupOutput) {
-        self.output.borrow_mut().push(output);
-        self.rpc().sequencer.parker().notify();
+pub struct Output {
+    node: Rc<LocalNode>,
+    queue: RefCell<Vec<GroupOutput>>,
+}
+
+impl Output {
+    pub fn new(node: &Rc<LocalNode>) -> Rc<Output> {
+        Rc::new(Output {
+            node: node.clone(),
+            queue: RefCell::default(),
+        })
+    }
+
+    pub fn push_output(&self, output: GroupOutput) {
+        self.queue.borrow_mut().push(output);
+        self.node.wake_event_loop();
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.queue.borrow().is_empty()
     }
 
     #[inline]
     pub fn take_output(&self) -> Vec<GroupOutput> {
-        self.output.take()
+        self.queue.take()
     }
 }

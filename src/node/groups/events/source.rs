@@ -13,13 +13,14 @@ use crate::base::limits::{
     EVENT_POLL_MS, EVENT_STREAM_BYTES_MAX, EVENT_STREAM_IDLE_MS, PUBSUB_RPC_BYTES_SOFT,
 };
 use crate::node::cluster::rpc;
-use crate::node::groups::Groups;
 use crate::rt::net;
+use std::cell::RefCell;
 
 use super::{EventFilter, EventKind, Poll, SharedEventFilter};
+use crate::node::groups::local_node::LocalNode;
 
 #[derive(Default)]
-pub struct Source {
+struct Source {
     streams: BTreeMap<u64, Stream>,
     filter: SharedEventFilter,
 }
@@ -97,7 +98,7 @@ impl Source {
         });
     }
 
-    pub fn end_idle_streams(&mut self, now_ms: u64) {
+    fn end_idle_streams(&mut self, now_ms: u64) {
         self.streams
             .retain(|_, stream| now_ms <= stream.polled_ms + EVENT_STREAM_IDLE_MS);
         self.update_filter();
@@ -112,41 +113,63 @@ impl Source {
     }
 }
 
-impl Groups {
+/// Serves other nodes' polls.
+pub struct EventSource {
+    node: Rc<LocalNode>,
+    source: RefCell<Source>,
+}
+
+impl EventSource {
+    pub fn new(node: &Rc<LocalNode>) -> Rc<EventSource> {
+        Rc::new(EventSource {
+            node: node.clone(),
+            source: RefCell::default(),
+        })
+    }
+
     /// Attaches the filter that the cores read. Called once, before they apply the log.
     pub fn attach_event_filter(&self, filter: SharedEventFilter) {
-        self.event_source.replace(Source {
+        self.source.replace(Source {
             streams: BTreeMap::new(),
             filter,
         });
     }
 
+    /// Called about ten times a second.
+    pub fn end_idle_streams(&self) {
+        self.source
+            .borrow_mut()
+            .end_idle_streams(clock::monotonic_ms());
+    }
+
     /// Queues the events that a core has recorded.
     pub fn publish_events(&self, kind: EventKind, batch: &Bytes) {
-        self.event_source.borrow_mut().push(kind, batch);
+        self.source.borrow_mut().push(kind, batch);
     }
 
     /// Ends all streams, because this node has skipped log entries or is quarantined.
     pub fn end_event_streams(&self) {
-        self.event_source.borrow_mut().streams.clear();
+        self.source.borrow_mut().streams.clear();
     }
 
     /// The poll's filter applies before this returns, and so to the commands that its node forwards after it.
     pub fn serve_event_poll(self: Rc<Self>, body: Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let poll = Poll::decode(&body)
-            .filter(|poll| poll.group == self.group().id() && !self.cluster.local.is_witness);
+        let poll = Poll::decode(&body).filter(|poll| {
+            poll.group == self.node.group().id() && !self.node.cluster.local.is_witness
+        });
         let is_due = poll.and_then(|poll| {
-            self.event_source
+            self.source
                 .borrow_mut()
                 .start_poll(poll, clock::monotonic_ms())
         });
         let response = async move {
             net::with_timeout(Duration::from_millis(EVENT_POLL_MS), is_due?).await;
-            if self.rpc().sequencer.is_quarantined() {
+            if self.node.rpc().sequencer.is_quarantined() {
                 self.end_event_streams();
             }
-            let is_up_to_date = self.group().has_quorum() && !self.rpc().sequencer.is_proxying();
-            let source = self.event_source.borrow();
+            let is_up_to_date =
+                self.node.group().has_quorum() && !self.node.rpc().sequencer.is_proxying();
+            let source = self.source.borrow();
             Some(source.streams.get(&poll?.stream)?.response(is_up_to_date))
         };
         Box::pin(async {

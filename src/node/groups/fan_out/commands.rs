@@ -17,10 +17,11 @@ use crate::net::resp::Failure;
 use crate::net::resp::{
     Args, Error, Protocol, Reply, encode, encode_array_header, encode_bulk, parse_int,
 };
-use crate::node::groups::Groups;
 use crate::rt::net;
 
 use super::{FanOut, Part};
+use crate::node::groups::calls::Forwarding;
+use crate::node::groups::local_node::LocalNode;
 
 /// The result of one step of a scan.
 struct ScanStep {
@@ -206,36 +207,37 @@ fn pick_by_weight(parts: &[Part]) -> Reply<'static> {
     Reply::Null
 }
 
-impl Groups {
-    /// Counts the keys of each database in all groups, for `INFO`. Unless `may_wait` is set, it gives up rather than wait
-    /// for a quorum or visit many keys.
-    ///
-    /// # Errors
-    /// Some slots could not be counted.
-    pub async fn count_keys(self: &Rc<Self>, may_wait: bool) -> Result<Vec<KeyspaceInfo>, Failure> {
-        let mut fan_out = FanOut::new(self);
-        if may_wait {
-            return fan_out.count_keys(u8::MAX).await;
-        }
-        if let Some(group) = self.group_without_leader() {
-            return Err(ErrorCode::ClusterDown
-                .with(format!("no leader is known for group {group}"))
-                .into());
-        }
-        let timeout = Duration::from_millis(INFO_KEY_COUNTS_TIMEOUT_MS);
-        let counts =
-            net::with_timeout(timeout, fan_out.count_keys(INFO_KEY_COUNTS_PREFIX_BITS_MAX)).await;
-        counts.unwrap_or_else(|| {
-            Err(ErrorCode::TryAgain
-                .with("a group is slow to respond: use INFO keyspace")
-                .into())
-        })
+/// Counts the keys of each database in all groups, for `INFO`. Unless `may_wait` is set, it gives up rather than wait
+/// for a quorum or visit many keys.
+///
+/// # Errors
+/// Some slots could not be counted.
+pub async fn count_keys(
+    forwarding: &Rc<Forwarding>,
+    may_wait: bool,
+) -> Result<Vec<KeyspaceInfo>, Failure> {
+    let mut fan_out = FanOut::new(forwarding);
+    if may_wait {
+        return fan_out.count_keys(u8::MAX).await;
     }
+    if let Some(group) = group_without_leader(&forwarding.node) {
+        return Err(ErrorCode::ClusterDown
+            .with(format!("no leader is known for group {group}"))
+            .into());
+    }
+    let timeout = Duration::from_millis(INFO_KEY_COUNTS_TIMEOUT_MS);
+    let counts =
+        net::with_timeout(timeout, fan_out.count_keys(INFO_KEY_COUNTS_PREFIX_BITS_MAX)).await;
+    counts.unwrap_or_else(|| {
+        Err(ErrorCode::TryAgain
+            .with("a group is slow to respond: use INFO keyspace")
+            .into())
+    })
+}
 
-    /// A group that has slots, but no known leader.
-    fn group_without_leader(&self) -> Option<u16> {
-        let map = self.cluster.group_map.borrow();
-        map.ids()
-            .find(|id| self.leader_of(*id).is_none() && !map.routed_slots(*id).is_empty())
-    }
+/// A group that has slots, but no known leader.
+fn group_without_leader(node: &LocalNode) -> Option<u16> {
+    let map = node.map();
+    map.ids()
+        .find(|id| node.leader_of(*id).is_none() && !map.routed_slots(*id).is_empty())
 }

@@ -8,6 +8,8 @@
 
 mod commands;
 
+pub use commands::count_keys;
+
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,7 +28,8 @@ use crate::node::cluster::group_map::GroupMap;
 use crate::rt;
 use crate::shard::ForwardedCommand;
 
-use super::{ForwardedCommandReply, Groups};
+use crate::node::groups::ForwardedCommandReply;
+use crate::node::groups::calls::Forwarding;
 
 /// One group's reply to a part.
 struct Part {
@@ -67,10 +70,10 @@ fn parse_slots(text: &[u8]) -> Option<SlotSet> {
 
 /// The state of one client command.
 struct FanOut {
-    groups: Rc<Groups>,
+    forwarding: Rc<Forwarding>,
     db: u8,
     durability: Durability,
-    /// See [`Forwarder::push`](super::Forwarder::push).
+    /// See [`Forwarder::push`](super::forwarder::Forwarder::push).
     is_overdue: bool,
     /// A part has failed after waiting for its group's quorum.
     has_timed_out: bool,
@@ -80,9 +83,9 @@ struct FanOut {
 }
 
 impl FanOut {
-    fn new(groups: &Rc<Groups>) -> FanOut {
+    fn new(forwarding: &Rc<Forwarding>) -> FanOut {
         FanOut {
-            groups: groups.clone(),
+            forwarding: forwarding.clone(),
             db: 0,
             durability: Durability::Low,
             is_overdue: false,
@@ -102,7 +105,7 @@ impl FanOut {
         id: u16,
         arguments: &[&[u8]],
     ) -> Result<Vec<Part>, Failure> {
-        let timeout_ms = self.groups.rpc().sequencer.no_quorum_timeout().0;
+        let timeout_ms = self.forwarding.node.rpc().sequencer.no_quorum_timeout().0;
         let (deadline_ms, mut backoff_ms) = (clock::monotonic_ms() + timeout_ms, 0);
         let (mut parts, mut owned_sets) = (Vec::new(), Vec::new());
         self.remaining = slots.clone();
@@ -110,7 +113,7 @@ impl FanOut {
             let requested = divide(
                 &self.remaining,
                 std::mem::take(&mut owned_sets),
-                &self.groups.cluster.group_map.borrow(),
+                &self.forwarding.node.map(),
             );
             let sent = join_all(
                 requested
@@ -172,7 +175,7 @@ impl FanOut {
             slots.first().expect("a part has slots"),
             (id == FLUSH_ID).then_some(self.durability),
         );
-        self.groups
+        self.forwarding
             .forward_part(slot, command, durability, Protocol::Resp2, self.is_overdue)
     }
 }
@@ -194,28 +197,25 @@ fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<
     parts
 }
 
-impl Groups {
-    /// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight.
-    pub(super) fn start_fan_out(self: &Rc<Self>, command: ForwardedCommand, is_overdue: bool) {
-        let mut fan_out = FanOut {
-            durability: command.durability,
-            is_overdue,
-            ..FanOut::new(self)
+/// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight.
+pub fn start(forwarding: &Rc<Forwarding>, command: ForwardedCommand, is_overdue: bool) {
+    let mut fan_out = FanOut {
+        durability: command.durability,
+        is_overdue,
+        ..FanOut::new(forwarding)
+    };
+    rt::spawn(async move {
+        let caller = command.caller;
+        let reply = match fan_out.run(&command.command, caller.protocol).await {
+            Ok(reply) => ForwardedCommandReply {
+                fan_out_write_positions: fan_out.write_positions,
+                ..ForwardedCommandReply::new(caller, reply.into())
+            },
+            Err(error) => ForwardedCommandReply {
+                has_timed_out: fan_out.has_timed_out,
+                ..ForwardedCommandReply::failed(caller, error)
+            },
         };
-        rt::spawn(async move {
-            let caller = command.caller;
-            let reply = match fan_out.run(&command.command, caller.protocol).await {
-                Ok(reply) => ForwardedCommandReply {
-                    fan_out_write_positions: fan_out.write_positions,
-                    ..ForwardedCommandReply::new(caller, reply.into())
-                },
-                Err(error) => ForwardedCommandReply {
-                    has_timed_out: fan_out.has_timed_out,
-                    ..ForwardedCommandReply::failed(caller, error)
-                },
-            };
-            fan_out.groups.forwarder.borrow_mut().push_reply(reply);
-            fan_out.groups.rpc().sequencer.parker().notify();
-        });
-    }
+        fan_out.forwarding.push_reply(reply);
+    });
 }

@@ -1,78 +1,33 @@
-//! The RPC `MoveSlots`, by which any node asks a group's leader for its part in a move, or about a transaction.
-//!
-//! A request is the group (u16), then a command in the encoding of the log. Its id is that of an internal command to
-//! run, or [`LEADER_REQUEST_ID`]. A response is the length of the responder's group map (u32), that map, and a reply in
-//! RESP2. The map is empty in the response to a piece of the copy. An error that starts with `ERR` is final.
+//! The serving side of the RPC `MoveSlots`; `leader_calls.rs` has its format.
 
 use std::fmt::Display;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::error::Unavailable;
-use crate::base::limits::{
-    GOSSIP_TIMEOUT_MS, GROUP_DOWN_AFTER_MS, MOVE_CALL_TIMEOUT_MS, MOVE_COMMAND_TIMEOUT_MS,
-    SPLIT_WAIT_MS,
-};
+use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::base::slot_owners::SlotOwners;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Import, Move, MovePhase};
 use crate::command::cross_group::{LIST_LOCKS_ID, RESOLVE_ID};
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
 use crate::command::{CACHE_SCRIPT_ID, mutation};
+use crate::net::resp::encode_bulk;
 use crate::net::resp::owned::Reply;
-use crate::net::resp::{self, encode_bulk};
 use crate::node::cluster::move_report::{MoveProgress, MoveReport};
 use crate::node::cluster::rpc;
-use crate::node::groups::split::{invalid_request_error, retryable_error};
-use crate::node::groups::{Groups, ok_response};
-use crate::raft::{CallError, MembershipChangeError, PeerCall};
-use crate::rt::{self, net};
+use crate::node::groups::local_node::{invalid_request_error, retryable_error};
+use crate::node::groups::splits::check_sole_slot_owner;
+use crate::node::groups::walk::slot_sizes;
+use crate::raft::MembershipChangeError;
 
-use super::{MoveResult, RETRY_INTERVAL};
+use crate::node::groups::leader_calls::{LEADER_REQUEST_ID, RETRY_INTERVAL, classify};
 
-/// The id of a request that needs the leader's own knowledge. Its first argument says what is asked.
-const LEADER_REQUEST_ID: u16 = 0;
-
-pub(in crate::node::groups) struct Request {
-    id: u16,
-    arguments: Vec<Vec<u8>>,
-}
-
-impl Request {
-    pub fn new(id: u16, arguments: Vec<Vec<u8>>) -> Request {
-        Request { id, arguments }
-    }
-
-    fn with_words(id: u16, first: &str, rest: &[&dyn Display]) -> Request {
-        let rest = rest.iter().map(|word| word.to_string().into_bytes());
-        Request::new(id, [first.into()].into_iter().chain(rest).collect())
-    }
-
-    /// A step of `__move`.
-    pub fn step(step: &str, arguments: &[&dyn Display]) -> Request {
-        Request::with_words(MOVE_STEP_ID, step, arguments)
-    }
-
-    pub fn state() -> Request {
-        Request::new(MOVE_STATE_ID, Vec::new())
-    }
-
-    /// See [`Groups::serve_leader_request`].
-    pub fn to_leader(what: &str, arguments: &[&dyn Display]) -> Request {
-        Request::with_words(LEADER_REQUEST_ID, what, arguments)
-    }
-
-    pub fn arguments(&self) -> Vec<&[u8]> {
-        self.arguments.iter().map(Vec::as_slice).collect()
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.arguments.iter().map(Vec::len).sum()
-    }
-}
+use super::Moves;
+use super::{MoveResult, run_move_step};
+use crate::node::groups::local_node::ok_response;
 
 /// The reply to `__move` and `__moves`.
 pub(in crate::node::groups) struct LoggedState {
@@ -109,17 +64,6 @@ pub(super) fn parse_reply<T: std::str::FromStr>(reply: &Reply) -> MoveResult<T> 
         .map_or_else(|| retryable_error("unexpected reply"), Ok)
 }
 
-/// Makes the error of an internal command final if the command itself has failed.
-pub(super) fn classify(error: MembershipChangeError) -> MembershipChangeError {
-    match error {
-        MembershipChangeError::Timeout(text) => match text.strip_prefix("ERR ") {
-            Some(reason) => MembershipChangeError::Invalid(reason.into()),
-            None => MembershipChangeError::Timeout(text.trim_start_matches("TRYAGAIN ").into()),
-        },
-        other => other,
-    }
-}
-
 /// Encodes the replies that this RPC carries.
 fn encode_reply(reply: &Reply, out: &mut Vec<u8>) {
     match reply {
@@ -139,118 +83,13 @@ fn text_reply(text: impl Display) -> Reply {
     Reply::Bytes(text.to_string().into_bytes())
 }
 
-impl Groups {
-    /// Sends `request` to the leader of `group` at once. Requests to one leader run in the order in which they are sent.
-    pub(super) fn send_to_leader(
-        self: &Rc<Self>,
-        group: u16,
-        request: &Request,
-    ) -> LocalBoxFuture<'static, MoveResult<Reply>> {
-        let groups = self.clone();
-        let no_leader = move || retryable_error(format!("group {group} has no reachable leader"));
-        let Some((leader, address)) = self.leader_of(group) else {
-            return Box::pin(ready(no_leader()));
-        };
-        let call = self.call_node_with_encoder(&address, |out| {
-            out.put_slice(&self.request_header(PeerCall::MoveSlots));
-            out.put_u16_le(group);
-            mutation::write_slices(
-                out,
-                request.id,
-                mutation::NO_SINGLE_SLOT,
-                0,
-                &request.arguments(),
-            );
-        });
-        Box::pin(async move {
-            match groups.decode_move_response(call.await) {
-                Some(Reply::Error(text)) => Err(classify(MembershipChangeError::Timeout(text))),
-                Some(reply) => Ok(reply),
-                None => {
-                    groups
-                        .cluster
-                        .group_map
-                        .borrow_mut()
-                        .invalidate_leader(group, leader);
-                    no_leader()
-                }
-            }
-        })
-    }
-
-    fn decode_move_response(self: &Rc<Self>, response: Result<Bytes, CallError>) -> Option<Reply> {
-        let response = response.ok()?;
-        let mut body = rpc::parse_ok(&response)?;
-        let length = body.try_get_u32_le().ok()? as usize;
-        let reports = body.split_off(..length)?;
-        if !reports.is_empty() {
-            self.merge_reports(reports);
-        }
-        resp::parse(body)
-    }
-
-    /// Looks up the leader of `group`, if it is not known.
-    pub(super) async fn find_leader(self: &Rc<Self>, group: u16) {
-        if self.leader_of(group).is_none() && group != self.group().id() {
-            self.poll_group(group, false).await;
-        }
-    }
-
-    /// Sends `request` once, and waits for the reply.
-    pub(in crate::node::groups) async fn call_leader(
-        self: &Rc<Self>,
-        group: u16,
-        request: &Request,
-    ) -> MoveResult<Reply> {
-        self.find_leader(group).await;
-        let leader = self.leader_of(group).map(|(id, _)| id);
-        let may_weigh = request.id == LEADER_REQUEST_ID
-            && matches!(&request.arguments[0][..], b"weigh" | b"sizes");
-        let deadline = Instant::now()
-            + Duration::from_millis(if may_weigh {
-                MOVE_COMMAND_TIMEOUT_MS
-            } else {
-                MOVE_CALL_TIMEOUT_MS
-            });
-        let mut response = self.send_to_leader(group, request);
-        loop {
-            if let Some(reply) = net::with_timeout(5 * RETRY_INTERVAL, &mut response).await {
-                return reply;
-            }
-            if Instant::now() > deadline
-                || self.has_stopped()
-                || self.leader_of(group).map(|(id, _)| id) != leader
-            {
-                return retryable_error(format!("group {group} does not respond"));
-            }
-        }
-    }
-
-    /// Like [`Groups::call_leader`], but outlasts an election. The request must be idempotent.
-    pub(super) async fn call_group(
-        self: &Rc<Self>,
-        group: u16,
-        request: &Request,
-    ) -> MoveResult<Reply> {
-        let deadline = Instant::now() + Duration::from_millis(GROUP_DOWN_AFTER_MS);
-        loop {
-            match self.call_leader(group, request).await {
-                Err(MembershipChangeError::Timeout(_))
-                    if Instant::now() < deadline && !self.has_stopped() =>
-                {
-                    rt::sleep(RETRY_INTERVAL).await;
-                }
-                result => return result,
-            }
-        }
-    }
-
+impl Moves {
     /// Serves the RPC. A command is queued before this function returns, so pieces are logged in their order of arrival.
     pub fn serve_move_call(self: Rc<Self>, body: Bytes) -> LocalBoxFuture<'static, Bytes> {
         let (mut spans, mut command) = (Vec::new(), &body[..]);
-        let is_ours = command.try_get_u16_le().ok() == Some(self.group().id())
-            && self.is_leader_with_quorum()
-            && self.awaited_split().is_none();
+        let is_ours = command.try_get_u16_le().ok() == Some(self.node.group().id())
+            && self.node.is_leader_with_quorum()
+            && self.node.awaited_split().is_none();
         let header = mutation::parse_header(command).filter(|_| is_ours);
         let Some((id, args)) = header.and_then(|header| {
             Some((
@@ -261,15 +100,15 @@ impl Groups {
             return Box::pin(ready(rpc::error("this node does not lead that group")));
         };
         let arguments = Vec::from_iter(args.iter_from(1));
-        let groups = self.clone();
+        let moves = self.clone();
         let reply: LocalBoxFuture<'static, MoveResult<Reply>> = match id {
-            TAKE_ID if self.rpc().sequencer.is_memory_full() => {
+            TAKE_ID if self.node.rpc().sequencer.is_memory_full() => {
                 Box::pin(ready(invalid_request_error("the target is out of memory")))
             }
             TAKE_ID | MOVE_STEP_ID | MOVE_STATE_ID | CACHE_SCRIPT_ID | RESOLVE_ID
             | LIST_LOCKS_ID => {
-                let submitted = self.submit_internal_command(id, &arguments);
-                Box::pin(async move { groups.await_internal_command(submitted).await })
+                let submitted = self.node.submit_internal_command(id, &arguments);
+                Box::pin(async move { moves.node.await_internal_command(submitted).await })
             }
             LEADER_REQUEST_ID => {
                 let words = Vec::from_iter(
@@ -277,7 +116,7 @@ impl Groups {
                         .iter()
                         .map(|word| String::from_utf8_lossy(word).into_owned()),
                 );
-                Box::pin(async move { groups.serve_leader_request(&words).await })
+                Box::pin(async move { moves.serve_leader_request(&words).await })
             }
             _ => return Box::pin(ready(rpc::error("unknown request"))),
         };
@@ -288,7 +127,7 @@ impl Groups {
             let map = if id == TAKE_ID {
                 Vec::new()
             } else {
-                self.encode_reports(false)
+                self.gossip.encode_reports(false)
             };
             let mut response = (map.len() as u32).to_le_bytes().to_vec();
             response.put_slice(&map);
@@ -317,26 +156,31 @@ impl Groups {
                     self.move_reports().iter().map(text_reply).collect(),
                 ))
             }
-            ["room"] if self.catalog().is_closed() => {
-                invalid_request_error(format!("group {} is being retired", self.group().id()))
+            ["room"] if self.node.catalog().is_closed() => {
+                invalid_request_error(format!("group {} is being retired", self.node.group().id()))
             }
             ["room"] => Ok(text_reply(
-                self.rpc().sequencer.free_memory_bytes().unwrap_or(u64::MAX),
+                self.node
+                    .rpc()
+                    .sequencer
+                    .free_memory_bytes()
+                    .unwrap_or(u64::MAX),
             )),
             ["weigh", slots, free] => {
-                let (slots, total) = (parse_slots(slots)?, self.usage.borrow().size().1);
+                let (slots, total) = (parse_slots(slots)?, self.node.usage().size().1);
                 self.await_current_catalog().await?;
-                self.catalog()
+                self.node
+                    .catalog()
                     .objection_to_move(&slots)
                     .map_or(Ok(()), invalid_request_error)?;
-                self.check_sole_slot_owner().await?;
+                check_sole_slot_owner(&self.node).await?;
                 // The reported total is up to a tick old, hence the margin.
                 if free.parse().is_ok_and(|free: u64| {
                     free == u64::MAX || total.saturating_add(1 << 26) < free / 2
                 }) {
                     return Ok(text_reply(total));
                 }
-                let sizes = self.slot_sizes().await?;
+                let sizes = slot_sizes(&self.node).await?;
                 Ok(text_reply(
                     slots
                         .iter()
@@ -345,7 +189,7 @@ impl Groups {
                 ))
             }
             ["sizes"] => {
-                let (sizes, catalog) = (self.slot_sizes().await?, self.catalog());
+                let (sizes, catalog) = (slot_sizes(&self.node).await?, self.node.catalog());
                 let pairs = catalog
                     .owned_slots()
                     .iter()
@@ -354,20 +198,22 @@ impl Groups {
                 Ok(Reply::Array(numbers.map(text_reply).collect()))
             }
             ["resolved", id] => Ok(self
+                .resolver
                 .serve_resolved_reply(id)
                 .await
                 .map_or(Reply::Nil, |reply| Reply::Bytes(reply.into()))),
             ["close"] => {
-                self.clean_up_decisions().await;
-                self.run_move_step("close", &[]).await?;
+                self.resolver.clean_up_decisions().await;
+                run_move_step(&self.node, "close", &[]).await?;
                 match self
-                    .wait_until(GOSSIP_TIMEOUT_MS, || self.catalog.borrow().is_closed())
+                    .node
+                    .wait_until(GOSSIP_TIMEOUT_MS, || self.node.catalog().is_closed())
                     .await
                 {
                     true => Ok(Reply::Nil),
                     false => retryable_error(format!(
                         "group {} has slots, or takes part in a move or a transaction",
-                        self.group().id()
+                        self.node.group().id()
                     )),
                 }
             }
@@ -381,11 +227,13 @@ impl Groups {
 
     /// Waits until this node's catalog has the steps of moves that are committed by now.
     async fn await_current_catalog(&self) -> MoveResult<()> {
-        let logged = LoggedState::from_reply(self.run_internal_command(MOVE_STATE_ID, &[]).await?)?;
+        let logged =
+            LoggedState::from_reply(self.node.run_internal_command(MOVE_STATE_ID, &[]).await?)?;
         let key = |outgoing: Option<&Move>| outgoing.map(|one| (one.id, one.phase));
         let is_current =
-            || key(self.catalog.borrow().outgoing_move()) == key(logged.outgoing.as_ref());
-        self.wait_until(RETRY_INTERVAL.as_millis() as u64, is_current)
+            || key(self.node.catalog().outgoing_move()) == key(logged.outgoing.as_ref());
+        self.node
+            .wait_until(RETRY_INTERVAL.as_millis() as u64, is_current)
             .await;
         Ok(())
     }
@@ -397,18 +245,18 @@ impl Groups {
         [first, second]: [&str; 2],
         slots: &SlotSet,
     ) -> MoveResult<Reply> {
-        let group = self.group().id();
+        let group = self.node.group().id();
         let Some(_splitting) = self.split_lock.try_lock() else {
             return retryable_error(format!("group {group} is being split"));
         };
-        let logged = self.run_move_step(step, &[&first, &second, slots]).await?;
+        let logged = run_move_step(&self.node, step, &[&first, &second, slots]).await?;
         let has_begun = || match step {
             "begin" => first
                 .parse()
-                .is_ok_and(|id| self.catalog.borrow().has_move(id)),
+                .is_ok_and(|id| self.node.catalog().has_move(id)),
             _ => second
                 .parse()
-                .is_ok_and(|attempt| self.catalog.borrow().import_of(attempt).is_some()),
+                .is_ok_and(|attempt| self.node.catalog().import_of(attempt).is_some()),
         };
         let is_logged = match step {
             "begin" => logged
@@ -419,12 +267,13 @@ impl Groups {
                 .is_some_and(|one| one.attempt.to_string() == second),
         };
         if self
+            .node
             .wait_until(if is_logged { SPLIT_WAIT_MS } else { 0 }, has_begun)
             .await
         {
             return Ok(Reply::Nil);
         }
-        let catalog = self.catalog();
+        let catalog = self.node.catalog();
         let objection = match step {
             "begin" => catalog.objection_to_move(slots),
             _ => catalog
@@ -439,7 +288,7 @@ impl Groups {
     }
 
     fn move_reports(&self) -> Vec<MoveReport> {
-        let catalog = self.catalog();
+        let catalog = self.node.catalog();
         let last_done = catalog
             .ended_moves()
             .iter()
@@ -462,6 +311,6 @@ impl Groups {
                 },
                 record: record.clone(),
             });
-        ended.chain(self.outgoing_move_report(&catalog)).collect()
+        ended.chain(self.status.report(&catalog)).collect()
     }
 }

@@ -12,11 +12,13 @@ use crate::catalog::MovePhase;
 use crate::net::resp::owned::Reply as OwnedReply;
 use crate::net::resp::{Error, Failure, Reply};
 use crate::node::cluster::move_report::MoveReport;
-use crate::node::groups::Groups;
-use crate::node::groups::split::{invalid_request_error, retryable_error};
+use crate::node::groups::local_node::{invalid_request_error, retryable_error};
 
 use super::MoveResult;
-use super::calls::{Request, parse_reply};
+use super::calls::parse_reply;
+use crate::node::groups::leader_calls::LeaderCalls;
+use crate::node::groups::leader_calls::Request;
+use crate::node::groups::local_node::LocalNode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveCommand {
@@ -76,7 +78,19 @@ impl MoveCommand {
     }
 }
 
-impl Groups {
+pub struct MoveCommands {
+    node: Rc<LocalNode>,
+    leader_calls: Rc<LeaderCalls>,
+}
+
+impl MoveCommands {
+    pub fn new(node: &Rc<LocalNode>, leader_calls: &Rc<LeaderCalls>) -> Rc<MoveCommands> {
+        Rc::new(MoveCommands {
+            node: node.clone(),
+            leader_calls: leader_calls.clone(),
+        })
+    }
+
     /// # Errors
     /// The error reply.
     pub async fn run_move_command(
@@ -102,7 +116,8 @@ impl Groups {
 
     async fn fetch_slot_sizes(self: &Rc<Self>) -> MoveResult<Reply<'static>> {
         let sizes = self
-            .call_group(self.group().id(), &Request::to_leader("sizes", &[]))
+            .leader_calls
+            .call_group(self.node.group().id(), &Request::to_leader("sizes", &[]))
             .await?;
         let numbers = sizes
             .items()
@@ -114,11 +129,12 @@ impl Groups {
     /// Asks every group for its moves, which also updates the map. A group that does not respond contributes the move in
     /// its last report.
     async fn collect_move_reports(self: &Rc<Self>) -> Vec<MoveReport> {
-        let mut ids = Vec::from_iter(self.cluster.group_map.borrow().ids());
+        let mut ids = Vec::from_iter(self.node.map().ids());
         if ids.is_empty() {
-            ids.push(self.group().id());
+            ids.push(self.node.group().id());
         }
         let ask = async |id: u16| match self
+            .leader_calls
             .call_leader(id, &Request::to_leader("reports", &[]))
             .await
         {
@@ -126,13 +142,7 @@ impl Groups {
                 .iter()
                 .filter_map(|item| parse_reply(item).ok())
                 .collect(),
-            _ => Vec::from_iter(
-                self.cluster
-                    .group_map
-                    .borrow()
-                    .report(id)
-                    .and_then(|group| group.outgoing),
-            ),
+            _ => Vec::from_iter(self.node.map().report(id).and_then(|group| group.outgoing)),
         };
         let mut reports: Vec<MoveReport> = join_all(ids.into_iter().map(ask)).await.concat();
         reports.sort_by_key(|report| (std::cmp::Reverse(report.record.id), report.source));
@@ -163,27 +173,28 @@ impl Groups {
 
     /// Waits until this node knows a group for every slot, which it does not right after a restart.
     async fn await_complete_map(self: &Rc<Self>) -> MoveResult<()> {
-        if self.cluster.group_map.borrow().is_empty() {
+        if self.node.map().is_empty() {
             // It may not even have applied the split yet.
-            self.call_group(self.group().id(), &Request::state())
+            self.leader_calls
+                .call_group(self.node.group().id(), &Request::state())
                 .await?;
         }
         let is_complete = || {
-            let map = self.cluster.group_map.borrow();
+            let map = self.node.map();
             match map.is_empty() {
-                true => !self.catalog.borrow().is_partitioned(),
+                true => !self.node.catalog().is_partitioned(),
                 false => !map.has_unmapped_slots(),
             }
         };
-        match self.wait_until(GROUP_DOWN_AFTER_MS, is_complete).await {
+        match self.node.wait_until(GROUP_DOWN_AFTER_MS, is_complete).await {
             true => Ok(()),
             false => retryable_error("this node does not know all groups yet"),
         }
     }
 
     fn check_group_exists(&self, group: u16) -> MoveResult<()> {
-        let map = self.cluster.group_map.borrow();
-        match map.epoch(group).is_some() || group == self.group().id() {
+        let map = self.node.map();
+        match map.epoch(group).is_some() || group == self.node.group().id() {
             true => Ok(()),
             false => invalid_request_error(format!("the cluster has no group {group}")),
         }
@@ -191,7 +202,7 @@ impl Groups {
 
     /// Each group that owns some of `slots`, other than `target`, with those slots.
     fn sources_of(&self, slots: &SlotSet, target: u16) -> MoveResult<Vec<(u16, SlotSet)>> {
-        let map = self.cluster.group_map.borrow();
+        let map = self.node.map();
         let mut sources = Vec::new();
         for id in map.ids() {
             let owned = map.routed_slots(id);
@@ -219,7 +230,7 @@ impl Groups {
         self.check_group_exists(target)?;
         // The response also updates the map with the target's slots.
         let room = Request::to_leader("room", &[]);
-        let free: u64 = parse_reply(&self.call_group(target, &room).await?)?;
+        let free: u64 = parse_reply(&self.leader_calls.call_group(target, &room).await?)?;
         let sources = self.sources_of(&range.into(), target)?;
         if sources.is_empty() {
             return invalid_request_error(format!("group {target} already owns slots {range}"));
@@ -233,7 +244,7 @@ impl Groups {
                     &free.saturating_sub(needed * u64::from(free < u64::MAX)),
                 ],
             );
-            needed += parse_reply::<u64>(&self.call_group(*source, &weigh).await?)?;
+            needed += parse_reply::<u64>(&self.leader_calls.call_group(*source, &weigh).await?)?;
         }
         if needed > free {
             return invalid_request_error(format!(
@@ -243,6 +254,7 @@ impl Groups {
         let id = clock::now_ms().max(known.first().map_or(0, |newest| newest.record.id + 1));
         for (index, (source, slots)) in sources.iter().enumerate() {
             if let Err(error) = self
+                .leader_calls
                 .call_group(
                     *source,
                     &Request::to_leader("begin", &[&id, &target, slots]),
@@ -252,7 +264,7 @@ impl Groups {
                 let abort = Request::step("abort", &[&id, &"a group refused its part"]);
                 for (source, _) in &sources[..=index] {
                     // The first error is reported; `RAFT MOVE STATUS` shows a part that could not be aborted.
-                    let _ = self.call_leader(*source, &abort).await;
+                    let _ = self.leader_calls.call_leader(*source, &abort).await;
                 }
                 return Err(error);
             }
@@ -271,11 +283,12 @@ impl Groups {
         for MoveReport { source, record, .. } in
             moves.iter().filter(|one| one.record.phase.is_undecided())
         {
-            self.call_group(
-                *source,
-                &Request::step("abort", &[&record.id, &"on request"]),
-            )
-            .await?;
+            self.leader_calls
+                .call_group(
+                    *source,
+                    &Request::step("abort", &[&record.id, &"on request"]),
+                )
+                .await?;
         }
         let after = self.collect_move_reports().await;
         for MoveReport { source, record, .. } in &moves {
@@ -307,7 +320,8 @@ impl Groups {
             return invalid_request_error(format!("the digests of move {id} do not differ"));
         }
         for report in moves {
-            self.call_group(report.source, &Request::step("discard", &[&id]))
+            self.leader_calls
+                .call_group(report.source, &Request::step("discard", &[&id]))
                 .await?;
         }
         Ok(())
@@ -322,31 +336,29 @@ impl Groups {
         }
         self.await_complete_map().await?;
         self.collect_move_reports().await;
-        if !self.cluster.group_map.borrow().owners().is_retired(group) {
+        if !self.node.map().owners().is_retired(group) {
             self.check_group_exists(group)?;
-            let slots = self.cluster.group_map.borrow().routed_slots(group);
+            let slots = self.node.map().routed_slots(group);
             if !slots.is_empty() {
                 return invalid_request_error(format!(
                     "group {group} owns slots {slots}: move them, or use quorate rebalance --drain {group}"
                 ));
             }
-            self.call_group(group, &Request::to_leader("close", &[]))
+            self.leader_calls
+                .call_group(group, &Request::to_leader("close", &[]))
                 .await?;
         }
-        self.call_group(0, &Request::step("retire", &[&group]))
+        self.leader_calls
+            .call_group(0, &Request::step("retire", &[&group]))
             .await?;
         // The other nodes learn of it by gossip.
-        let is_last = self.group().id() == 0
-            && self
-                .cluster
-                .group_map
-                .borrow()
-                .ids()
-                .all(|id| id == 0 || id == group);
-        self.wait_until(SPLIT_WAIT_MS, || {
-            !is_last || !self.catalog.borrow().is_partitioned()
-        })
-        .await;
+        let is_last =
+            self.node.group().id() == 0 && self.node.map().ids().all(|id| id == 0 || id == group);
+        self.node
+            .wait_until(SPLIT_WAIT_MS, || {
+                !is_last || !self.node.catalog().is_partitioned()
+            })
+            .await;
         Ok(())
     }
 }

@@ -22,13 +22,15 @@ use crate::command::moves::{EXPORT_ID, TAKE_ID};
 use crate::data::keyspace::ExportProgress;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::MoveProgress;
-use crate::node::groups::Groups;
-use crate::node::groups::split::{invalid_request_error, retryable_error};
+use crate::node::groups::local_node::{invalid_request_error, retryable_error};
 use crate::raft::MembershipChangeError;
 use crate::rt::{self, net};
 
-use super::calls::{LoggedState, Request, classify, parse_reply};
-use super::{MoveResult, RETRY_INTERVAL};
+use crate::node::groups::leader_calls::{RETRY_INTERVAL, Request, classify};
+
+use super::Moves;
+use super::calls::{LoggedState, parse_reply};
+use super::{MoveResult, run_move_step};
 
 /// Why an attempt has ended without a decision.
 enum Interruption {
@@ -63,7 +65,7 @@ struct Piece {
 }
 
 struct Attempt<'a> {
-    groups: &'a Rc<Groups>,
+    moves: &'a Rc<Moves>,
     outgoing: &'a Move,
     id: u64,
     term: u64,
@@ -76,7 +78,7 @@ struct Attempt<'a> {
     started: Instant,
 }
 
-impl Groups {
+impl Moves {
     /// Makes one attempt, and returns the state after it.
     pub(super) async fn copy_slots(
         self: &Rc<Self>,
@@ -85,16 +87,14 @@ impl Groups {
     ) -> MoveResult<LoggedState> {
         let id = rand::random::<u64>().max(1);
         let reason = self
-            .moves
+            .status
             .last_failure
             .take()
             .unwrap_or("the source's leader changed".into());
-        self.moves
+        self.status
             .progress
             .replace((outgoing.id, MoveProgress::default()));
-        let state = self
-            .run_move_step("restart", &[&outgoing.id, &id, &reason])
-            .await?;
+        let state = run_move_step(&self.node, "restart", &[&outgoing.id, &id, &reason]).await?;
         if state
             .outgoing
             .as_ref()
@@ -103,7 +103,7 @@ impl Groups {
             return Ok(state);
         }
         let mut attempt = Attempt {
-            groups: self,
+            moves: self,
             outgoing,
             id,
             term,
@@ -122,12 +122,12 @@ impl Groups {
         match interruption {
             Interruption::Restart(reason) => {
                 tracing::info!("move {}: the copy has ended: {reason}", outgoing.id);
-                self.moves.last_failure.replace(Some(reason));
-                self.run_move_step("resume", &[&id]).await
+                self.status.last_failure.replace(Some(reason));
+                run_move_step(&self.node, "resume", &[&id]).await
             }
             Interruption::Abort(reason) => {
                 tracing::warn!("move {} aborted: {reason}", outgoing.id);
-                self.run_move_step("abort", &[&outgoing.id, &reason]).await
+                run_move_step(&self.node, "abort", &[&outgoing.id, &reason]).await
             }
         }
     }
@@ -145,7 +145,7 @@ impl Attempt<'_> {
             self.await_acknowledgements(0, None).await?;
             let (took, limit) = (
                 started.elapsed(),
-                self.groups.catalog().move_limits().pause_ms_max,
+                self.moves.node.catalog().move_limits().pause_ms_max,
             );
             let limit = Duration::from_millis(limit);
             let is_close =
@@ -165,13 +165,13 @@ impl Attempt<'_> {
 
     /// Fails once the move is aborted, or this node no longer leads.
     fn check_is_current(&self) -> MoveResult<()> {
-        self.groups.check_still_leader(self.term)?;
-        let catalog = self.groups.catalog.borrow();
+        self.moves.node.check_still_leader(self.term)?;
+        let catalog = self.moves.node.catalog();
         let has_ended = catalog
             .ended_moves()
             .iter()
             .any(|ended| ended.id == self.outgoing.id);
-        match has_ended || self.groups.has_stopped() {
+        match has_ended || self.moves.node.has_stopped() {
             true => invalid_request_error("the move was aborted"),
             false => Ok(()),
         }
@@ -179,30 +179,24 @@ impl Attempt<'_> {
 
     /// Waits until the target accepts this attempt.
     async fn begin_import(&mut self) -> MoveResult<()> {
-        let (groups, target) = (self.groups, self.outgoing.target);
+        let (moves, target) = (self.moves, self.outgoing.target);
         let request = Request::to_leader(
             "import",
-            &[&groups.group().id(), &self.id, &self.outgoing.slots],
+            &[&moves.node.group().id(), &self.id, &self.outgoing.slots],
         );
-        while let Err(error) = groups.call_leader(target, &request).await {
+        while let Err(error) = moves.leader_calls.call_leader(target, &request).await {
             self.check_is_current()?;
-            if groups
-                .cluster
-                .group_map
-                .borrow()
-                .owners()
-                .is_retired(target)
-            {
+            if moves.node.map().owners().is_retired(target) {
                 return invalid_request_error(format!("group {target} is retired"));
             }
             let MembershipChangeError::Timeout(reason) = error else {
                 return Err(error);
             };
-            groups.moves.last_failure.replace(Some(reason));
-            groups.moves.progress.borrow_mut().1.is_waiting = true;
+            moves.status.last_failure.replace(Some(reason));
+            moves.status.progress.borrow_mut().1.is_waiting = true;
             rt::sleep(5 * RETRY_INTERVAL).await;
         }
-        groups.moves.last_failure.take();
+        moves.status.last_failure.take();
         self.started = Instant::now();
         Ok(())
     }
@@ -210,7 +204,7 @@ impl Attempt<'_> {
     async fn scan(&mut self) -> Result<(), Interruption> {
         // The time before which the rate limit allows no further step of the scan.
         let mut due = Instant::now();
-        let members = self.groups.group().state().members;
+        let members = self.moves.node.group().state().members;
         let later_steps = match members.iter().filter(|member| member.is_voter).count() {
             1 => &["short-scan"; MOVE_SHORT_STEPS][..],
             _ => &["scan"],
@@ -218,7 +212,7 @@ impl Attempt<'_> {
         let mut steps = &["start"][..];
         loop {
             let bytes = self.send_steps(steps, false).await?;
-            let rate = self.groups.catalog().move_limits().bytes_per_s;
+            let rate = self.moves.node.catalog().move_limits().bytes_per_s;
             if rate > 0 {
                 due = due.max(Instant::now() - RETRY_INTERVAL)
                     + Duration::from_secs_f64(bytes as f64 / rate as f64);
@@ -231,7 +225,9 @@ impl Attempt<'_> {
                     self.send_pass(None).await?;
                 }
                 let remaining = due.saturating_duration_since(Instant::now());
-                if remaining.is_zero() || self.groups.catalog().move_limits().bytes_per_s != rate {
+                if remaining.is_zero()
+                    || self.moves.node.catalog().move_limits().bytes_per_s != rate
+                {
                     break;
                 }
                 rt::sleep(remaining.min(5 * RETRY_INTERVAL)).await;
@@ -249,9 +245,10 @@ impl Attempt<'_> {
 
     /// Sends the scripts that `EVAL` has cached, so that `EVALSHA` on a moved key finds them.
     async fn send_cached_scripts(&self) -> MoveResult<()> {
-        for body in self.groups.catalog().cached_scripts() {
+        for body in self.moves.node.catalog().cached_scripts() {
             let request = Request::new(CACHE_SCRIPT_ID, vec![body.to_vec()]);
-            self.groups
+            self.moves
+                .leader_calls
                 .call_group(self.outgoing.target, &request)
                 .await?;
         }
@@ -280,19 +277,24 @@ impl Attempt<'_> {
         Ok(true)
     }
 
-    /// Repeats [`Groups::drain_locks`] until it succeeds, and keeps the target up to date meanwhile.
+    /// Repeats [`Locks::drain_locks`] until it succeeds, and keeps the target up to date meanwhile.
     async fn drain_locks(&mut self) -> Result<Rc<SlotSet>, Interruption> {
         loop {
-            match self.groups.drain_locks(self.outgoing.slots.clone()).await {
+            match self
+                .moves
+                .locks
+                .drain_locks(self.outgoing.slots.clone())
+                .await
+            {
                 Err(MembershipChangeError::Timeout(reason)) => {
-                    self.groups.moves.last_failure.replace(Some(reason))
+                    self.moves.status.last_failure.replace(Some(reason))
                 }
                 result => {
-                    self.groups.moves.last_failure.take();
+                    self.moves.status.last_failure.take();
                     return Ok(result?);
                 }
             };
-            self.groups.moves.progress.borrow_mut().1.is_waiting = true;
+            self.moves.status.progress.borrow_mut().1.is_waiting = true;
             rt::sleep(Duration::from_millis(LOCK_TIMEOUT_MS)).await;
             self.send_pass(None).await?;
             self.await_acknowledgements(0, None).await?;
@@ -305,8 +307,8 @@ impl Attempt<'_> {
         limit: Duration,
     ) -> Result<Option<LoggedState>, Interruption> {
         let drain = self.drain_locks().await?;
-        let (groups, deadline) = (self.groups, Instant::now() + limit);
-        let state = groups.run_move_step("pause", &[&self.id]).await?;
+        let (moves, deadline) = (self.moves, Instant::now() + limit);
+        let state = run_move_step(&moves.node, "pause", &[&self.id]).await?;
         drop(drain);
         let paused = state
             .outgoing
@@ -316,7 +318,7 @@ impl Attempt<'_> {
         if !self.send_pass(Some(deadline)).await?
             || !self.await_acknowledgements(0, Some(deadline)).await?
         {
-            groups.run_move_step("resume", &[&self.id]).await?;
+            run_move_step(&moves.node, "resume", &[&self.id]).await?;
             return Ok(None);
         }
         let ready = self
@@ -327,14 +329,17 @@ impl Attempt<'_> {
         rt::failpoint("move-ready");
         #[cfg(feature = "sim")]
         if rt::sim::has_bug(rt::sim::Bug::OwnSlotsBeforeDecision) {
-            let epoch = groups.catalog().slot_owners().next_epoch(&paused.slots);
+            let epoch = moves.node.catalog().slot_owners().next_epoch(&paused.slots);
             let own = Request::step("own", &[&self.id, &ready.piece_count, &epoch]);
-            groups.call_leader(paused.target, &own).await?;
+            moves.leader_calls.call_leader(paused.target, &own).await?;
         }
         Ok(Some(
-            groups
-                .run_move_step("decide", &[ready, &paused.paused_version, &self.bytes])
-                .await?,
+            run_move_step(
+                &moves.node,
+                "decide",
+                &[ready, &paused.paused_version, &self.bytes],
+            )
+            .await?,
         ))
     }
 
@@ -344,7 +349,8 @@ impl Attempt<'_> {
         let (attempt, mut chunks, mut bytes) = (self.id.to_string(), Vec::new(), 0);
         for step in steps {
             let reply = self
-                .groups
+                .moves
+                .node
                 .run_internal_command(EXPORT_ID, &[attempt.as_bytes(), step.as_bytes()])
                 .await?;
             let (more, export) = parse_export(reply)?;
@@ -370,7 +376,10 @@ impl Attempt<'_> {
             let head = [attempt, self.piece_count.to_string(), is_last.to_string()]
                 .map(String::into_bytes);
             let request = Request::new(TAKE_ID, head.into_iter().chain(chunks).collect());
-            let response = self.groups.send_to_leader(self.outgoing.target, &request);
+            let response = self
+                .moves
+                .leader_calls
+                .send_to_leader(self.outgoing.target, &request);
             self.unacknowledged.push_back(Piece {
                 number: self.piece_count,
                 request,
@@ -399,7 +408,7 @@ impl Attempt<'_> {
             key_count - remaining,
             self.started.elapsed().as_millis() as u64,
         );
-        self.groups.moves.progress.borrow_mut().1 = MoveProgress {
+        self.moves.status.progress.borrow_mut().1 = MoveProgress {
             bytes: self.bytes,
             percent: (done * 100).checked_div(key_count).unwrap_or(100).min(99),
             remaining_ms: elapsed_ms.saturating_mul(remaining).checked_div(done),
@@ -445,12 +454,13 @@ impl Attempt<'_> {
             rt::sleep(RETRY_INTERVAL).await;
             net::with_timeout(
                 5 * RETRY_INTERVAL,
-                self.groups.find_leader(self.outgoing.target),
+                self.moves.leader_calls.find_leader(self.outgoing.target),
             )
             .await;
             for piece in &mut self.unacknowledged {
                 piece.response = self
-                    .groups
+                    .moves
+                    .leader_calls
                     .send_to_leader(self.outgoing.target, &piece.request);
                 piece.sent_at = Instant::now();
             }

@@ -6,21 +6,22 @@ use std::time::Instant;
 use crate::catalog::{Move, MovePhase};
 use crate::command::moves::{MOVE_DIGEST_ID, MOVE_STATE_ID};
 use crate::net::resp::owned::Reply;
-use crate::node::groups::Groups;
-use crate::node::groups::split::retryable_error;
+use crate::node::groups::local_node::retryable_error;
 use crate::node::groups::walk::KeyspaceWalk;
 use crate::rt;
 
-use super::MoveResult;
-use super::calls::{LoggedState, Request};
+use super::Moves;
+use super::calls::LoggedState;
+use super::{MoveResult, run_move_step};
+use crate::node::groups::leader_calls::Request;
 
-impl Groups {
+impl Moves {
     pub(super) async fn run_move(self: &Rc<Self>) -> MoveResult<()> {
-        let term = self.group().status().term;
+        let term = self.node.group().status().term;
         let mut state =
-            LoggedState::from_reply(self.run_internal_command(MOVE_STATE_ID, &[]).await?)?;
+            LoggedState::from_reply(self.node.run_internal_command(MOVE_STATE_ID, &[]).await?)?;
         while let Some(outgoing) = state.outgoing {
-            self.check_still_leader(term)?;
+            self.node.check_still_leader(term)?;
             state = match outgoing.phase {
                 MovePhase::Copying | MovePhase::Paused => self.copy_slots(&outgoing, term).await?,
                 MovePhase::Decided => self.hand_over(&outgoing).await?,
@@ -42,30 +43,31 @@ impl Groups {
         } = outgoing;
         rt::failpoint("move-decided");
         let own = Request::step("own", &[attempt, &outgoing.piece_count, epoch]);
-        let owners = LoggedState::from_reply(self.call_leader(*target, &own).await?)?.owners;
+        let owners =
+            LoggedState::from_reply(self.leader_calls.call_leader(*target, &own).await?)?.owners;
         if !slots.is_subset(&owners.slots_where(|claim| claim.epoch >= *epoch)) {
             tracing::error!("move {id} aborted: group {target} has lost its copy of slots {slots}");
-            return self.run_move_step("reclaim", &[attempt]).await;
+            return run_move_step(&self.node, "reclaim", &[attempt]).await;
         }
         rt::failpoint("move-owned");
         tracing::info!("move {id}: slots {slots} now belong to group {target}");
-        self.cluster.group_map.borrow_mut().merge_owners(&owners);
-        self.forwarder.borrow_mut().schedule_poll();
-        self.rpc().sequencer.parker().notify();
-        self.run_move_step("finish", &[attempt]).await
+        self.node.map_mut().merge_owners(&owners);
+        self.node.on_map_change();
+        run_move_step(&self.node, "finish", &[attempt]).await
     }
 
     /// Compares the keys, which have not changed since the pause, with what the target had when it was ready.
     async fn verify_copy(&self, outgoing: &Move, term: u64) -> MoveResult<LoggedState> {
         let (mut walk, mut sum, mut is_flushed) =
-            (KeyspaceWalk::new(&self.usage.borrow()), 0u64, false);
+            (KeyspaceWalk::new(&self.node.usage()), 0u64, false);
         while let Some(slice) = walk.current_slice().filter(|_| !is_flushed) {
-            self.check_still_leader(term)?;
+            self.node.check_still_leader(term)?;
             let (started, words) = (
                 Instant::now(),
                 [outgoing.attempt, slice.to_u64()].map(|number| number.to_string()),
             );
             let reply = self
+                .node
                 .run_internal_command(MOVE_DIGEST_ID, &words.each_ref().map(String::as_bytes))
                 .await?;
             let Reply::Array(items) = reply else {
@@ -97,7 +99,6 @@ impl Groups {
                 outgoing.target
             );
         }
-        self.run_move_step("verified", &[&outgoing.attempt, &is_equal])
-            .await
+        run_move_step(&self.node, "verified", &[&outgoing.attempt, &is_equal]).await
     }
 }

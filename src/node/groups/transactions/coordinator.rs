@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use super::Transactions;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
@@ -20,7 +21,7 @@ use crate::command::cross_group::{
 };
 use crate::command::{EXEC_ID, decode_queued_command, mutation};
 use crate::net::resp::{Error, Protocol, Token, is_null_reply, parse_int};
-use crate::node::groups::{ForwardedCommandReply, Groups};
+use crate::node::groups::ForwardedCommandReply;
 use crate::rt;
 use crate::shard::{Caller, ForwardedCommand};
 
@@ -38,7 +39,7 @@ enum Failure {
 }
 
 struct Coordinator<'g> {
-    groups: &'g Rc<Groups>,
+    transactions: &'g Rc<Transactions>,
     caller: Caller,
     durability: Durability,
     /// See [`Forwarder::push`](crate::node::groups::Forwarder::push).
@@ -49,7 +50,7 @@ struct Coordinator<'g> {
     optimistic_read_count: usize,
 }
 
-impl Groups {
+impl Transactions {
     pub(super) async fn coordinate(
         self: &Rc<Self>,
         request: &ForwardedCommand,
@@ -57,12 +58,12 @@ impl Groups {
     ) -> ForwardedCommandReply {
         let transfer_ms = request.command.len() as u64 / FORWARD_BYTES_PER_MS;
         let coordinator = Coordinator {
-            groups: self,
+            transactions: self,
             caller: request.caller,
             durability: request.durability,
             is_overdue,
             deadline_ms: clock::monotonic_ms()
-                + self.rpc().sequencer.no_quorum_timeout().0
+                + self.node.rpc().sequencer.no_quorum_timeout().0
                 + transfer_ms,
             lock_timeout_ms: LOCK_TIMEOUT_MS + transfer_ms,
             optimistic_read_count: 0,
@@ -147,7 +148,7 @@ impl Coordinator<'_> {
         command: Vec<u8>,
         durability: Option<Durability>,
     ) -> impl Future<Output = ForwardedCommandReply> + use<> {
-        self.groups.forward_part(
+        self.transactions.forwarding.forward_part(
             slot,
             command,
             durability,
@@ -169,7 +170,7 @@ impl Coordinator<'_> {
         request: &[u8],
         slots: &[u16],
     ) -> Result<ForwardedCommandReply, Failure> {
-        let owner_of = |slot| self.groups.cluster.group_map.borrow().owner_of(slot);
+        let owner_of = |slot| self.transactions.node.map().owner_of(slot);
         let (first, last) = slots
             .iter()
             .map(|slot| owner_of(*slot))
@@ -244,14 +245,8 @@ impl Coordinator<'_> {
 
     /// A group whose split may still be aborted is not up: as a decider, it would leave locks that nobody can resolve.
     fn is_up(&self, group: u16) -> bool {
-        self.groups.leader_of(group).is_some()
-            && self
-                .groups
-                .cluster
-                .group_map
-                .borrow()
-                .epoch(group)
-                .is_some()
+        self.transactions.node.leader_of(group).is_some()
+            && self.transactions.node.map().epoch(group).is_some()
     }
 
     /// Waits for the owner of `slot`, which is `group` unless the map is outdated.
@@ -260,7 +255,7 @@ impl Coordinator<'_> {
         mutation::write_slices(&mut probe, LIST_LOCKS_ID, mutation::NO_SINGLE_SLOT, 0, &[]);
         check(self.send(slot, probe, None).await)?;
         if !self.is_up(group) {
-            self.groups.poll_group(group, true).await;
+            self.transactions.gossip.poll_group(group, true).await;
         }
         Ok(())
     }
@@ -268,7 +263,7 @@ impl Coordinator<'_> {
     async fn commit(&mut self, division: &Division<'_>) -> Result<ForwardedCommandReply, Failure> {
         let (mut participants, mut parts): (Vec<u16>, Vec<&Part>) = division.parts.iter().unzip();
         let (decider, last_part) = participants.pop().zip(parts.pop()).expect("several parts");
-        let state = &self.groups.transactions;
+        let state = self.transactions;
         let turn = state
             .turns
             .wait(parts.iter().flat_map(|part| &part.slots).copied().collect())
@@ -386,7 +381,8 @@ impl Coordinator<'_> {
         for (group, reply) in attempt.participants.iter().zip(&mut replies) {
             if is_null_reply(reply.bytes()) {
                 reply.result = Ok(self
-                    .groups
+                    .transactions
+                    .resolver
                     .fetch_resolved_reply(*group, &attempt.id)
                     .await
                     .unwrap_or_default());

@@ -21,11 +21,13 @@ use crate::command::cross_group::{
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::{decode_queued_command, mutation};
 use crate::net::resp::owned::Reply;
-use crate::node::groups::split::retryable_error;
-use crate::node::groups::{CONDITION_POLL_INTERVAL, Groups};
+use crate::node::groups::local_node::CONDITION_POLL_INTERVAL;
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::local_node::retryable_error;
 use crate::node::order::remote::{commands_of_request, rewrite_request};
 use crate::raft::MembershipChangeError;
 use crate::rt;
+use std::cell::RefCell;
 
 const LOCKED_REASON: &str =
     "a transaction that waits for another group has locked some of the slots";
@@ -46,7 +48,7 @@ struct Waiter {
 }
 
 #[derive(Default)]
-pub struct LockQueue {
+struct LockQueue {
     waiters: BTreeMap<WaiterKey, Waiter>,
     last_ticket: u64,
     /// No lock on these slots is admitted.
@@ -77,7 +79,7 @@ impl WaiterKey {
 }
 
 impl LockQueue {
-    pub fn tick(&mut self, overdue_slots: Option<SlotSet>, now_ms: u64) {
+    fn tick(&mut self, overdue_slots: Option<SlotSet>, now_ms: u64) {
         self.overdue_slots = overdue_slots;
         self.waiters
             .retain(|_, waiter| now_ms <= waiter.due_ms + LOCK_WAITER_IDLE_MS);
@@ -127,18 +129,32 @@ fn is_prepare(command: &[u8]) -> bool {
     mutation::parse_header(command).is_some_and(|header| header.id == PREPARE_ID)
 }
 
-impl Groups {
+/// Admits new locks on this group's slots.
+pub struct Locks {
+    node: Rc<LocalNode>,
+    queue: RefCell<LockQueue>,
+}
+
+impl Locks {
+    pub fn new(node: &Rc<LocalNode>) -> Rc<Locks> {
+        Rc::new(Locks {
+            node: node.clone(),
+            queue: RefCell::default(),
+        })
+    }
+
+    /// `overdue_slots` are those of the locks that have timed out. Called about ten times a second.
+    pub(super) fn tick(&self, overdue_slots: Option<SlotSet>, now_ms: u64) {
+        self.queue.borrow_mut().tick(overdue_slots, now_ms);
+    }
+
     /// Replaces each `__prepare` in a call of `sender` that must wait. Returns `None` if the request is malformed, or
     /// has a `__prepare` but no sender.
-    pub(in crate::node::groups) fn admit_locks(
-        &self,
-        request: Bytes,
-        sender: Option<u64>,
-    ) -> Option<Bytes> {
+    pub fn admit_locks(&self, request: Bytes, sender: Option<u64>) -> Option<Bytes> {
         if !commands_of_request(&request)?.any(is_prepare) {
             return Some(request);
         }
-        let (sender, mut queue) = (sender?, self.transactions.lock_queue.borrow_mut());
+        let (sender, mut queue) = (sender?, self.queue.borrow_mut());
         queue.has_admitted_prepare = true;
         if queue.waiters.is_empty() && queue.drains.is_empty() {
             return Some(request);
@@ -154,13 +170,8 @@ impl Groups {
     }
 
     /// Queues the commands of a call that were declined for a lock, and dequeues the others.
-    pub(in crate::node::groups) fn update_lock_queue(
-        &self,
-        request: &[u8],
-        sender: u64,
-        replies: &[Bytes],
-    ) {
-        let mut queue = self.transactions.lock_queue.borrow_mut();
+    pub fn update_lock_queue(&self, request: &[u8], sender: u64, replies: &[Bytes]) {
+        let mut queue = self.queue.borrow_mut();
         let has_waiters = queue.waiters.keys().any(|key| key.sender == sender);
         if !has_waiters && !replies.iter().any(|reply| reply == LOCKED_REPLY) {
             return;
@@ -186,11 +197,8 @@ impl Groups {
     ///
     /// # Errors
     /// A lock does not end in time, or this node no longer leads.
-    pub(in crate::node::groups) async fn drain_locks(
-        &self,
-        slots: SlotSet,
-    ) -> Result<Rc<SlotSet>, MembershipChangeError> {
-        let (slots, queue) = (Rc::new(slots), &self.transactions.lock_queue);
+    pub async fn drain_locks(&self, slots: SlotSet) -> Result<Rc<SlotSet>, MembershipChangeError> {
+        let (slots, queue) = (Rc::new(slots), &self.queue);
         if queue
             .borrow()
             .overdue_slots
@@ -200,13 +208,14 @@ impl Groups {
             return retryable_error(LOCKED_REASON);
         }
         queue.borrow_mut().drains.push(Rc::downgrade(&slots));
-        if !queue.borrow().has_admitted_prepare && self.catalog().locked_slots().is_none() {
+        if !queue.borrow().has_admitted_prepare && self.node.catalog().locked_slots().is_none() {
             return Ok(slots);
         }
         // This empty write follows every `__prepare` that was admitted before.
-        self.run_internal_command(FORGET_ID, &[b""]).await?;
+        self.node.run_internal_command(FORGET_ID, &[b""]).await?;
         let (deadline_ms, wanted) = (clock::monotonic_ms() + LOCK_DRAIN_MS, slots.to_string());
         while self
+            .node
             .run_internal_command(LIST_LOCKS_ID, &[wanted.as_bytes()])
             .await?
             != Reply::Bytes(Default::default())

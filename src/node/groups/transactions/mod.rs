@@ -15,15 +15,42 @@ mod pipeline;
 mod resolver;
 mod turns;
 
-use std::cell::{Cell, RefCell};
+pub use lock_queue::Locks;
+pub use resolver::Resolver;
 
-/// This node's volatile state for transactions over several groups.
-#[derive(Default)]
-pub(super) struct Transactions {
+use crate::node::groups::calls::Forwarding;
+use crate::node::groups::gossip::Gossip;
+use crate::node::groups::local_node::LocalNode;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+/// Coordinates the transactions of this node's clients.
+pub struct Transactions {
+    node: Rc<LocalNode>,
+    gossip: Rc<Gossip>,
+    forwarding: Rc<Forwarding>,
+    resolver: Rc<Resolver>,
     /// The highest epoch that any decider has required.
     epoch: Cell<u64>,
     pipelines: RefCell<pipeline::Pipelines>,
     turns: turns::Turns,
-    lock_queue: RefCell<lock_queue::LockQueue>,
-    resolver: RefCell<resolver::Resolver>,
+}
+
+impl Transactions {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        gossip: &Rc<Gossip>,
+        forwarding: &Rc<Forwarding>,
+        resolver: &Rc<Resolver>,
+    ) -> Rc<Transactions> {
+        Rc::new(Transactions {
+            node: node.clone(),
+            gossip: gossip.clone(),
+            forwarding: forwarding.clone(),
+            resolver: resolver.clone(),
+            epoch: Cell::new(0),
+            pipelines: RefCell::default(),
+            turns: turns::Turns::default(),
+        })
+    }
 }

@@ -8,11 +8,12 @@ use crate::base::limits::{MERGED_ARGUMENTS_MAX, MERGED_BYTES_MAX};
 use crate::command::mutation::{self, MutationHeader};
 use crate::command::{EXEC_ID, MultiShardKind, by_id};
 use crate::net::resp::reply_len;
-use crate::node::groups::{ForwardedCommandReply, Groups};
+use crate::node::groups::ForwardedCommandReply;
 use crate::node::order::sender::{ConnectionId, connection};
 use crate::rt;
 use crate::shard::ForwardedCommand;
 
+use super::Transactions;
 use super::coordinator::elements;
 
 /// The connections that have a task.
@@ -106,19 +107,12 @@ fn unmerge(
     Some(run.iter().map(divide).collect())
 }
 
-impl Groups {
+impl Transactions {
     /// Queues requests whose placement is `SeveralSlots`. Their connections have no other kind of request in flight.
-    pub(in crate::node::groups) fn queue_transactions(
-        self: &Rc<Self>,
-        requests: Vec<ForwardedCommand>,
-        is_overdue: bool,
-    ) {
+    pub fn queue_transactions(self: &Rc<Self>, requests: Vec<ForwardedCommand>, is_overdue: bool) {
         let mut started = Vec::new();
         for request in requests {
-            let (id, mut pipelines) = (
-                connection(&request.caller),
-                self.transactions.pipelines.borrow_mut(),
-            );
+            let (id, mut pipelines) = (connection(&request.caller), self.pipelines.borrow_mut());
             started.extend((!pipelines.contains_key(&id)).then_some(id));
             let pipeline = pipelines.entry(id).or_default();
             pipeline.requests.push_back(request);
@@ -132,7 +126,7 @@ impl Groups {
     }
 
     async fn run_pipeline(self: Rc<Self>, id: ConnectionId) {
-        let pipelines = &self.transactions.pipelines;
+        let pipelines = &self.pipelines;
         let take_run = || pipelines.borrow_mut().get_mut(&id)?.take_run();
         let send = |reply: ForwardedCommandReply| {
             if let Some(pipeline) = pipelines
@@ -142,8 +136,7 @@ impl Groups {
             {
                 pipeline.overdue_count = pipeline.requests.len();
             }
-            self.forwarder.borrow_mut().push_reply(reply);
-            self.rpc().sequencer.parker().notify();
+            self.forwarding.push_reply(reply);
         };
         while let Some((run, mut is_overdue)) = take_run() {
             if run.len() > 1 {

@@ -19,17 +19,21 @@ use crate::catalog::{Attempt, AttemptId, Decision};
 use crate::command::cross_group::{FORGET_ID, LIST_LOCKS_ID, RESOLVE_ID};
 use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
-use crate::node::groups::moves::Request;
-use crate::node::groups::{Groups, TaskLock};
+use crate::node::groups::leader_calls::Request;
 use crate::node::order::remote::{RemoteRequest, decode_replies};
 use crate::rt;
+use std::cell::RefCell;
 
+use super::Locks;
 use super::coordinator::encode_finish;
+use crate::node::groups::leader_calls::LeaderCalls;
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::task_lock::TaskLock;
 
 type FinishReply = Shared<LocalBoxFuture<'static, Option<Bytes>>>;
 
 #[derive(Default)]
-pub struct Resolver {
+struct ResolverState {
     /// When this leader first saw each lock, on the monotonic clock.
     locks_seen_ms: BTreeMap<AttemptId, u64>,
     /// One for each decider, so that a group that is down holds up no other.
@@ -43,34 +47,55 @@ pub struct Resolver {
     last_cleanup_ms: u64,
 }
 
-impl Groups {
+pub struct Resolver {
+    node: Rc<LocalNode>,
+    leader_calls: Rc<LeaderCalls>,
+    locks: Rc<Locks>,
+    state: RefCell<ResolverState>,
+}
+
+impl Resolver {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        leader_calls: &Rc<LeaderCalls>,
+        locks: &Rc<Locks>,
+    ) -> Rc<Resolver> {
+        Rc::new(Resolver {
+            node: node.clone(),
+            leader_calls: leader_calls.clone(),
+            locks: locks.clone(),
+            state: RefCell::default(),
+        })
+    }
+
     /// Called about ten times a second.
-    pub(in crate::node::groups) fn tick_transactions(self: &Rc<Self>) {
-        let (now_ms, state) = (clock::monotonic_ms(), &self.transactions);
-        state
-            .resolver
+    pub fn tick_transactions(self: &Rc<Self>) {
+        let now_ms = clock::monotonic_ms();
+        self.state
             .borrow_mut()
             .replies
             .retain(|_, (until_ms, _)| now_ms < *until_ms);
         // A new group's catalog is its parent's until it has applied the fork.
-        if !self.is_leader_with_quorum() || self.catalog().group_id() != self.group().id() {
-            state.resolver.borrow_mut().locks_seen_ms.clear();
-            return state.lock_queue.borrow_mut().tick(None, now_ms);
+        if !self.node.is_leader_with_quorum()
+            || self.node.catalog().group_id() != self.node.group().id()
+        {
+            self.state.borrow_mut().locks_seen_ms.clear();
+            return self.locks.tick(None, now_ms);
         }
         let (overdue, slots) = self.find_overdue_locks(now_ms);
-        state.lock_queue.borrow_mut().tick(slots, now_ms);
+        self.locks.tick(slots, now_ms);
         for (decider, attempts) in overdue {
-            let guard = state
-                .resolver
+            let guard = self
+                .state
                 .borrow_mut()
                 .task_locks
                 .entry(decider)
                 .or_default()
                 .try_lock();
             if let Some(guard) = guard {
-                let groups = self.clone();
+                let resolver = self.clone();
                 rt::spawn(async move {
-                    groups.resolve(decider, &attempts).await;
+                    resolver.resolve(decider, &attempts).await;
                     drop(guard);
                 });
             }
@@ -80,17 +105,17 @@ impl Groups {
 
     /// On the leader: the groups whose silence keeps slots of this group locked.
     pub fn silent_lock_holders(&self) -> Vec<u16> {
-        let deciders = &self.transactions.resolver.borrow().reported_deciders;
+        let deciders = &self.state.borrow().reported_deciders;
         deciders
             .iter()
             .copied()
-            .filter(|_| self.is_leader_with_quorum())
+            .filter(|_| self.node.is_leader_with_quorum())
             .collect()
     }
 
     /// The attempts whose locks have timed out, by decider, and their slots.
     fn find_overdue_locks(&self, now_ms: u64) -> (BTreeMap<u16, Vec<Attempt>>, Option<SlotSet>) {
-        let (catalog, mut resolver) = (self.catalog(), self.transactions.resolver.borrow_mut());
+        let (catalog, mut resolver) = (self.node.catalog(), self.state.borrow_mut());
         let (mut overdue, mut slots): (BTreeMap<u16, Vec<Attempt>>, Option<SlotSet>) =
             Default::default();
         let seen_before = std::mem::take(&mut resolver.locks_seen_ms);
@@ -121,12 +146,8 @@ impl Groups {
         (overdue, slots)
     }
 
-    fn is_retired(&self, group: u16) -> bool {
-        self.cluster.group_map.borrow().owners().is_retired(group)
-    }
-
     async fn fetch_string(self: &Rc<Self>, group: u16, request: Request) -> Option<Vec<u8>> {
-        match self.call_leader(group, &request).await {
+        match self.leader_calls.call_leader(group, &request).await {
             Ok(Reply::Bytes(string)) => Some(string),
             _ => None,
         }
@@ -135,7 +156,7 @@ impl Groups {
     async fn resolve(self: &Rc<Self>, decider: u16, attempts: &[Attempt]) {
         let request = Request::new(RESOLVE_ID, attempts.iter().map(Attempt::to_bytes).collect());
         // A group retires only once all its commits are confirmed.
-        let outcomes = match self.is_retired(decider) {
+        let outcomes = match self.node.is_retired(decider) {
             true => vec![0; attempts.len()],
             #[cfg(feature = "sim")]
             false if rt::sim::has_bug(rt::sim::Bug::UnlockWithoutDecision) => {
@@ -150,7 +171,7 @@ impl Groups {
             .iter()
             .zip(outcomes)
             .map(|(attempt, outcome)| self.finish_locally(attempt, outcome == 1));
-        self.unless_stopped(join_all(finished)).await;
+        self.node.unless_stopped(join_all(finished)).await;
     }
 
     fn finish_locally(&self, attempt: &Attempt, is_commit: bool) -> FinishReply {
@@ -168,6 +189,7 @@ impl Groups {
             },
         );
         let submitted = self
+            .node
             .rpc()
             .sequencer
             .submit_proxied_request(request.to_bytes(), None);
@@ -176,8 +198,7 @@ impl Groups {
             .shared();
         if is_commit {
             let until_ms = clock::monotonic_ms() + RESOLVED_REPLY_RETENTION_MS;
-            self.transactions
-                .resolver
+            self.state
                 .borrow_mut()
                 .replies
                 .entry(attempt.id)
@@ -196,19 +217,14 @@ impl Groups {
         self.fetch_string(group, request).await.map(Bytes::from)
     }
 
-    pub(in crate::node::groups) async fn serve_resolved_reply(&self, id: &str) -> Option<Bytes> {
+    pub async fn serve_resolved_reply(&self, id: &str) -> Option<Bytes> {
         let id = id.parse::<u128>().ok()?.to_le_bytes();
-        let (_, reply) = self
-            .transactions
-            .resolver
-            .borrow_mut()
-            .replies
-            .remove(&id)?;
-        self.unless_stopped(reply).await?
+        let (_, reply) = self.state.borrow_mut().replies.remove(&id)?;
+        self.node.unless_stopped(reply).await?
     }
 
     fn clean_up_decisions_when_due(self: &Rc<Self>, now_ms: u64) {
-        let (catalog, mut resolver) = (self.catalog(), self.transactions.resolver.borrow_mut());
+        let (catalog, mut resolver) = (self.node.catalog(), self.state.borrow_mut());
         let skipped = match now_ms >= resolver.last_cleanup_ms + DECISION_CLEANUP_MS {
             true => 0,
             false => DECISION_CLEANUP_COUNT,
@@ -218,9 +234,9 @@ impl Groups {
         {
             resolver.last_cleanup_ms = now_ms;
             drop(resolver);
-            let groups = self.clone();
+            let resolver = self.clone();
             rt::spawn(async move {
-                groups.clean_up_decisions().await;
+                resolver.clean_up_decisions().await;
                 drop(guard);
             });
         }
@@ -228,9 +244,12 @@ impl Groups {
 
     /// Forgets the commits whose locks have all ended. A lock precedes its commit, so one that a later read does not
     /// find has ended.
-    pub(in crate::node::groups) async fn clean_up_decisions(self: &Rc<Self>) {
-        let (commits, aborts): (Vec<Decision>, Vec<Decision>) =
-            self.catalog().decisions().partition(|one| one.is_commit);
+    pub async fn clean_up_decisions(self: &Rc<Self>) {
+        let (commits, aborts): (Vec<Decision>, Vec<Decision>) = self
+            .node
+            .catalog()
+            .decisions()
+            .partition(|one| one.is_commit);
         let participants = BTreeSet::from_iter(
             commits
                 .iter()
@@ -258,6 +277,7 @@ impl Groups {
         let ids = Vec::from_iter(forgotten.map(|one| one.attempt.id));
         for ids in ids.chunks(4 * DECISION_CLEANUP_COUNT) {
             if self
+                .node
                 .run_internal_command(FORGET_ID, &[ids.as_flattened()])
                 .await
                 .is_err()
@@ -272,7 +292,7 @@ impl Groups {
         if rt::sim::has_bug(rt::sim::Bug::ForgetUnconfirmedCommits) {
             return Some(BTreeSet::new());
         }
-        if self.is_retired(group) {
+        if self.node.is_retired(group) {
             return Some(BTreeSet::new());
         }
         let ids = self

@@ -24,19 +24,21 @@ use crate::command::{Group, check_permission, decode_queued_command};
 use crate::data::acl::User;
 use crate::shard::{RemoteWait, UnblockReason, WaiterId};
 
-use super::events::KeyEvent;
-use super::{GroupOutput, Groups};
+use super::events::{EventKind, KeyEvent};
+use crate::node::groups::GroupOutput;
+use crate::node::groups::calls::Forwarding;
+use crate::node::groups::events::EventListener;
+use crate::node::groups::events::Output;
+use crate::node::groups::local_node::LocalNode;
 
 /// A database and a key.
 type Key = (u8, Vec<u8>);
 
+/// The waiters, and their order on each key.
 #[derive(Default)]
-pub(super) struct RemoteWaits {
+pub struct WaitQueues {
     waiters: RefCell<BTreeMap<WaiterId, Rc<Waiter>>>,
     queues: RefCell<BTreeMap<Key, Vec<Queue>>>,
-    count: Cell<u64>,
-    /// `CLIENT PAUSE` holds attempts back.
-    is_paused: Cell<bool>,
 }
 
 /// Tells apart the waiters on one key that do not compete for the same data.
@@ -80,9 +82,9 @@ struct Waiter {
 }
 
 impl Waiter {
-    fn report_blocked(&self, groups: &Groups) {
+    fn report_blocked(&self, output: &Output) {
         if !self.is_reported_blocked.replace(true) {
-            groups.push_output(GroupOutput::Blocked(self.request.caller, self.id));
+            output.push_output(GroupOutput::Blocked(self.request.caller, self.id));
         }
     }
 
@@ -103,7 +105,7 @@ fn keys_of(db: u8, parts: &[WaitPart]) -> impl Iterator<Item = (Key, usize)> {
     parts.flat_map(move |(index, part)| part.keys.iter().map(move |key| ((db, key.clone()), index)))
 }
 
-impl RemoteWaits {
+impl WaitQueues {
     pub fn is_empty(&self) -> bool {
         self.waiters.borrow().is_empty()
     }
@@ -211,10 +213,47 @@ impl RemoteWaits {
     }
 }
 
-impl Groups {
+/// Starts and ends remote waits.
+pub struct RemoteWaits {
+    node: Rc<LocalNode>,
+    forwarding: Rc<Forwarding>,
+    output: Rc<Output>,
+    listener: Rc<EventListener>,
+    wait_queues: Rc<WaitQueues>,
+    count: Cell<u64>,
+    /// `CLIENT PAUSE` holds attempts back.
+    is_paused: Cell<bool>,
+}
+
+impl RemoteWaits {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        forwarding: &Rc<Forwarding>,
+        output: &Rc<Output>,
+        listener: &Rc<EventListener>,
+        wait_queues: &Rc<WaitQueues>,
+    ) -> Rc<RemoteWaits> {
+        Rc::new(RemoteWaits {
+            node: node.clone(),
+            forwarding: forwarding.clone(),
+            output: output.clone(),
+            listener: listener.clone(),
+            wait_queues: wait_queues.clone(),
+            count: Cell::new(0),
+            is_paused: Cell::new(false),
+        })
+    }
+
+    /// Keeps the event streams open that wake the waiters. Called about ten times a second.
+    pub fn tick(&self) {
+        if !self.wait_queues.is_empty() {
+            self.listener.listen(EventKind::ReadyKey);
+        }
+    }
+
     /// Ends a wait at once or, if an attempt is in flight, when that finds nothing.
     pub fn end_remote_wait(&self, id: WaiterId, reason: UnblockReason) {
-        let discarded = match self.waits.waiters.borrow().get(&id) {
+        let discarded = match self.wait_queues.waiters.borrow().get(&id) {
             Some(waiter)
                 if reason == UnblockReason::Disconnected
                     || waiter.unblock_reason.borrow().is_none() =>
@@ -229,14 +268,15 @@ impl Groups {
 
     fn report_unblock_result(&self, reason: Option<&UnblockReason>, was_unblocked: bool) {
         if let Some(UnblockReason::Unblocked(_, requester)) = reason {
-            self.push_output(GroupOutput::UnblockResult(*requester, was_unblocked));
+            self.output
+                .push_output(GroupOutput::UnblockResult(*requester, was_unblocked));
         }
     }
 
     /// Ends a wait that the changed rules of its `user` deny.
     pub fn recheck_remote_wait(&self, id: WaiterId, user: &User) {
         let mut spans = Vec::new();
-        if let Some(waiter) = self.waits.waiters.borrow().get(&id)
+        if let Some(waiter) = self.wait_queues.waiters.borrow().get(&id)
             && let Some((spec, _, args)) =
                 decode_queued_command(&waiter.request.command, &mut spans)
             && let Err(denied) = check_permission(user, spec, args)
@@ -247,15 +287,15 @@ impl Groups {
 
     #[inline]
     pub fn set_clients_paused(&self, is_paused: bool) {
-        self.waits.is_paused.set(is_paused);
+        self.is_paused.set(is_paused);
     }
 
     /// The number of keys with remote waits, and of the waits that have a timeout. O(waits).
     pub fn remote_wait_counts(&self) -> (usize, usize) {
-        let waiters = self.waits.waiters.borrow();
+        let waiters = self.wait_queues.waiters.borrow();
         let timed = waiters
             .values()
             .filter(|waiter| waiter.request.deadline_ms.is_some());
-        (self.waits.queues.borrow().len(), timed.count())
+        (self.wait_queues.queues.borrow().len(), timed.count())
     }
 }

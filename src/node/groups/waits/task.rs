@@ -23,10 +23,11 @@ use crate::command::wait_parts::{
 use crate::command::{Group, Spec, decode_queued_command, placement, pops};
 use crate::net::resp::{Args, encode, is_null_reply};
 use crate::node::groups::events::EventKind;
-use crate::node::groups::{ForwardedCommandReply, GroupOutput, Groups};
+use crate::node::groups::{ForwardedCommandReply, GroupOutput};
 use crate::rt::{self, net};
 use crate::shard::{RemoteWait, UnblockReason};
 
+use super::RemoteWaits;
 use super::{Action, QueueKind, Waiter};
 
 /// How often a sleeping task checks whether the node has stopped.
@@ -38,7 +39,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(REMOTE_WAIT_RETRY_MS);
 type Progress<T = ()> = Result<T, ForwardedCommandReply>;
 
 struct Task {
-    groups: Rc<Groups>,
+    waits: Rc<RemoteWaits>,
     waiter: Rc<Waiter>,
     spec: &'static Spec,
     parts: Vec<WaitPart>,
@@ -65,7 +66,7 @@ struct Task {
     write_positions: Vec<(u16, u64)>,
 }
 
-impl Groups {
+impl RemoteWaits {
     /// Runs a blocking command. Its connection has no other request in flight.
     pub fn start_remote_wait(self: &Rc<Self>, request: RemoteWait) {
         let (command, mut spans) = (request.command.clone(), Vec::new());
@@ -75,15 +76,17 @@ impl Groups {
         if placement(spec, args) == Placement::CrossSlot
             && let Err(error) = check_divisible(spec, args, clock::now_ms())
         {
-            return self.push_output(GroupOutput::Reply(ForwardedCommandReply::failed(
-                request.caller,
-                error,
-            )));
+            return self
+                .output
+                .push_output(GroupOutput::Reply(ForwardedCommandReply::failed(
+                    request.caller,
+                    error,
+                )));
         }
         let blocking = spec.blocking.expect("a blocking command");
         let group_reader = blocking.consumer_group_wakeups.as_ref();
         let waiter = Waiter {
-            id: (self.waits.count.replace(self.waits.count.get() + 1), 0),
+            id: (self.count.replace(self.count.get() + 1), 0),
             request,
             db,
             queue: QueueKind {
@@ -99,7 +102,7 @@ impl Groups {
             waker: Default::default(),
         };
         let task = Task {
-            groups: self.clone(),
+            waits: self.clone(),
             waiter: waiter.into(),
             spec,
             parts: divide(spec, db, args),
@@ -118,9 +121,9 @@ impl Groups {
             outage: None,
             write_positions: Vec::new(),
         };
-        self.waits.add(&task.waiter, &task.parts);
+        self.wait_queues.add(&task.waiter, &task.parts);
         if task.may_block {
-            self.listen(EventKind::ReadyKey);
+            self.listener.listen(EventKind::ReadyKey);
         }
         rt::spawn(task.run());
     }
@@ -147,29 +150,32 @@ impl Task {
             Ok(reason) => self.unserved_reply(&reason),
             Err(reply) => reply,
         };
-        let (groups, caller) = (self.groups, self.waiter.request.caller);
-        groups.waits.remove(&self.waiter, &self.parts);
-        groups.report_unblock_result(self.waiter.unblock_reason.take().as_ref(), false);
-        groups.push_output(GroupOutput::Reply(ForwardedCommandReply {
-            caller,
-            fan_out_write_positions: self.write_positions,
-            ..reply
-        }));
+        let (waits, caller) = (self.waits, self.waiter.request.caller);
+        waits.wait_queues.remove(&self.waiter, &self.parts);
+        waits.report_unblock_result(self.waiter.unblock_reason.take().as_ref(), false);
+        waits
+            .output
+            .push_output(GroupOutput::Reply(ForwardedCommandReply {
+                caller,
+                fan_out_write_positions: self.write_positions,
+                ..reply
+            }));
         if caller.is_tracked() && !self.spec.writes() {
             let keys = self.parts.into_iter().flat_map(|part| part.keys);
-            groups.push_output(GroupOutput::UntrackedRead(caller, keys.collect()));
+            waits
+                .output
+                .push_output(GroupOutput::UntrackedRead(caller, keys.collect()));
         }
     }
 
     /// A client counts as blocked once its keys are found empty, or once that takes long: it may leave meanwhile.
     async fn wait_cancellably(&mut self) -> Progress<UnblockReason> {
-        let (groups, waiter, may_block) =
-            (self.groups.clone(), self.waiter.clone(), self.may_block);
+        let (waits, waiter, may_block) = (self.waits.clone(), self.waiter.clone(), self.may_block);
         let mut wait = pin!(self.wait());
         if may_block {
             match net::with_timeout(RETRY_INTERVAL, &mut wait).await {
                 Some(outcome) => return outcome,
-                None => waiter.report_blocked(&groups),
+                None => waiter.report_blocked(&waits.output),
             }
         }
         wait.await
@@ -191,12 +197,12 @@ impl Task {
         loop {
             let (now_ms, is_checked) = (clock::monotonic_ms(), self.unchecked_parts.is_empty());
             if is_checked && self.may_block {
-                waiter.report_blocked(&self.groups);
+                waiter.report_blocked(&self.waits.output);
             }
             match waiter.unblock_reason.take() {
                 Some(reason) => return Ok(reason),
                 None if is_checked && now_ms >= deadline_ms => return Ok(UnblockReason::TimedOut),
-                None if self.groups.has_stopped() => {
+                None if self.waits.node.has_stopped() => {
                     return Ok(UnblockReason::Failed(Unavailable::Stopping.into()));
                 }
                 None => {}
@@ -219,7 +225,7 @@ impl Task {
                     waiter.actions.borrow_mut().remove(&part);
                     self.start_probe(part, Duration::ZERO);
                 }
-                Some(_) if self.groups.waits.is_paused.get() && self.spec.writes() => {
+                Some(_) if self.waits.is_paused.get() && self.spec.writes() => {
                     rt::sleep(RETRY_INTERVAL.min(Duration::from_millis(sleep_ms))).await;
                 }
                 Some((first, Action::Attempt)) => {
@@ -261,13 +267,8 @@ impl Task {
             return;
         }
         for part in 0..self.parts.len() {
-            let group = self
-                .groups
-                .cluster
-                .group_map
-                .borrow()
-                .owner_of(self.parts[part].slot);
-            if self.needs_all_parts() || self.groups.leader_of(group).is_some() {
+            let group = self.waits.node.map().owner_of(self.parts[part].slot);
+            if self.needs_all_parts() || self.waits.node.leader_of(group).is_some() {
                 self.awaited_parts.insert(part);
             }
             self.start_probe(part, Duration::ZERO);
@@ -312,8 +313,8 @@ impl Task {
     fn start_probe(&mut self, index: usize, delay: Duration) {
         if self.probed_parts.insert(index) {
             let (part, protocol) = (&self.parts[index], self.waiter.request.caller.protocol);
-            let (groups, slot, probe) = (
-                self.groups.clone(),
+            let (waits, slot, probe) = (
+                self.waits.clone(),
                 part.slot,
                 part.encode_probe(self.waiter.db),
             );
@@ -323,7 +324,8 @@ impl Task {
                 }
                 (
                     index,
-                    groups
+                    waits
+                        .forwarding
                         .forward_part(slot, probe, None, protocol, false)
                         .await,
                 )
@@ -388,7 +390,7 @@ impl Task {
             .spec
             .writes()
             .then(|| request.durability.expect("set by the client's core"));
-        self.groups.forward_part(
+        self.waits.forwarding.forward_part(
             part.slot,
             command,
             durability,
@@ -406,7 +408,8 @@ impl Task {
             let is_uncertain = reply.is_uncertain();
             if is_uncertain && let Some(id) = &mut self.pop_id {
                 *id = rand::random();
-                self.groups
+                self.waits
+                    .output
                     .push_output(GroupOutput::PopAbandoned(caller, *id));
             } else if is_uncertain && self.spec.writes() {
                 return Err(reply);
@@ -433,7 +436,7 @@ impl Task {
     }
 
     fn unserved_reply(&mut self, reason: &UnblockReason) -> ForwardedCommandReply {
-        self.groups.report_unblock_result(Some(reason), true);
+        self.waits.report_unblock_result(Some(reason), true);
         // A null would claim that a stream has no entries.
         let is_unread = *reason == UnblockReason::TimedOut
             && !self.spec.writes()

@@ -13,13 +13,18 @@
 use std::cmp::Reverse;
 use std::rc::Rc;
 
+use super::Splits;
+use super::UnownedKeys;
 use crate::base::limits::SPLIT_WAIT_MS;
 use crate::catalog::{Catalog, SplitAttempt, version};
 use crate::command::handover::{CEDE_SLOTS_ID, COMMIT_SPLIT_ID};
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::mirror::CatalogMirror;
+use crate::node::groups::moves::Moves;
+use crate::node::groups::task_lock::TaskLock;
 use crate::raft::{MemberState, MembershipChangeError, SplitTarget};
 use crate::rt;
-
-use super::{Groups, TaskLock};
+use std::cell::Cell;
 
 /// One of the steps that follow a split.
 #[derive(Clone, Copy)]
@@ -35,26 +40,72 @@ enum MaintenanceStep {
     CedeSlots(SplitAttempt),
 }
 
-impl Groups {
+/// Chooses and starts a leader's next background step.
+pub struct Maintenance {
+    node: Rc<LocalNode>,
+    splits: Rc<Splits>,
+    unowned: Rc<UnownedKeys>,
+    moves: Rc<Moves>,
+    mirror: Rc<CatalogMirror>,
+    maintenance_lock: TaskLock,
+    /// Used instead of `maintenance_lock` by the steps that must not wait for a running step.
+    urgent_maintenance_lock: TaskLock,
+    /// The catalog has changed since [`Maintenance::run_split_maintenance`] last ran.
+    is_due: Cell<bool>,
+}
+
+impl Maintenance {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        splits: &Rc<Splits>,
+        unowned: &Rc<UnownedKeys>,
+        moves: &Rc<Moves>,
+        mirror: &Rc<CatalogMirror>,
+    ) -> Rc<Maintenance> {
+        Rc::new(Maintenance {
+            node: node.clone(),
+            splits: splits.clone(),
+            unowned: unowned.clone(),
+            moves: moves.clone(),
+            mirror: mirror.clone(),
+            maintenance_lock: TaskLock::default(),
+            urgent_maintenance_lock: TaskLock::default(),
+            is_due: Cell::new(false),
+        })
+    }
+
+    pub fn on_catalog_change(&self, catalog: &Catalog) {
+        self.is_due
+            .set(catalog.awaited_split().is_some() || catalog.outgoing_move().is_some());
+    }
+
+    /// Starts the step that a change of the catalog has made due, without waiting for the next tick.
+    #[inline]
+    pub fn run_if_due(self: &Rc<Self>) {
+        if self.is_due.take() {
+            self.run_split_maintenance();
+        }
+    }
+
     /// Starts the next maintenance step, if one is due. Called about ten times a second, and after a change of the
     /// catalog (the replicated state other than keys).
-    pub(super) fn run_split_maintenance(self: &Rc<Self>) {
-        let catalog = self.catalog();
-        if let Some((attempt, parent)) = self.awaited_split() {
+    pub fn run_split_maintenance(self: &Rc<Self>) {
+        let catalog = self.node.catalog();
+        if let Some((attempt, parent)) = self.node.awaited_split() {
             let step = MaintenanceStep::RequestSlots(attempt, parent);
-            if self.is_ready_for_slots() {
+            if self.splits.is_ready_for_slots() {
                 self.spawn_step(step, &self.maintenance_lock);
-            } else if self.is_leader_with_quorum() || !self.group().has_quorum() {
+            } else if self.node.is_leader_with_quorum() || !self.node.group().has_quorum() {
                 // The step then sleeps first, which must not delay the request once this node is ready.
                 self.spawn_step(step, &self.urgent_maintenance_lock);
             }
             return;
         }
-        if !self.is_leader_with_quorum() || catalog.group_id() != self.group().id() {
+        if !self.node.is_leader_with_quorum() || catalog.group_id() != self.node.group().id() {
             return;
         }
-        self.sync_shared_catalog_if_stale();
-        if self.run_move_maintenance(&catalog) {
+        self.mirror.sync_shared_catalog_if_stale();
+        if self.moves.run_move_maintenance(&catalog) {
             return;
         }
         if let Some(owner) = self.conflicting_slot_owner(&catalog) {
@@ -69,23 +120,24 @@ impl Groups {
 
     /// Another group that owns slots which the local log still assigns to this group.
     fn conflicting_slot_owner(&self, catalog: &Catalog) -> Option<SplitAttempt> {
-        let (map, slots) = (self.cluster.group_map.borrow(), catalog.home_range());
+        let (map, slots) = (self.node.map(), catalog.home_range());
         let next = map
             .groups_with_final_split()
             .find(|peer| peer.group > slots.start)?;
         // A log of epoch 0 has never been through a forced recovery, so it cannot have lost a split.
-        let may_lack = catalog.version() >= version::THIRD && self.group().epoch() > 0;
+        let may_lack = catalog.version() >= version::THIRD && self.node.group().epoch() > 0;
         (may_lack && next.group < slots.end).then_some(next)
     }
 
     fn next_maintenance_step(&self, catalog: &Catalog) -> Option<MaintenanceStep> {
         if let Some(attempt) = catalog.undecided_split() {
             return self
+                .splits
                 .is_split_overdue(attempt)
                 .then_some(MaintenanceStep::AbortSplit(attempt));
         }
-        let has_had_leader = |id: u16| self.cluster.group_map.borrow().has_had_leader(id);
-        if let Some(to @ SplitTarget { group, epoch }) = self.group().split_in_progress() {
+        let has_had_leader = |id: u16| self.node.map().has_had_leader(id);
+        if let Some(to @ SplitTarget { group, epoch }) = self.node.group().split_in_progress() {
             let is_decided = |epoch| {
                 catalog
                     .split_decision(SplitAttempt { group, epoch })
@@ -107,21 +159,24 @@ impl Groups {
         let Some(guard) = lock.try_lock() else {
             return;
         };
-        let groups = self.clone();
+        let maintenance = self.clone();
         rt::spawn(async move {
             let result = match step {
                 MaintenanceStep::RequestSlots(attempt, parent) => {
-                    groups.request_slots(attempt, parent).await
+                    maintenance.splits.request_slots(attempt, parent).await
                 }
                 MaintenanceStep::AbortSplit(attempt) => {
-                    groups
+                    maintenance
+                        .splits
                         .abort_split_attempt(attempt, "because the new group has not started")
                         .await
                 }
-                MaintenanceStep::RemoveMovedNodes(to) => groups.remove_moved_nodes(to).await,
-                MaintenanceStep::DropUnownedKeys(end) => groups.drop_unowned_keys(end).await,
-                MaintenanceStep::FormNextGroup => groups.form_next_group().await,
-                MaintenanceStep::CedeSlots(owner) => groups.cede_slots(owner).await,
+                MaintenanceStep::RemoveMovedNodes(to) => maintenance.remove_moved_nodes(to).await,
+                MaintenanceStep::DropUnownedKeys(end) => {
+                    maintenance.unowned.drop_unowned_keys(end).await
+                }
+                MaintenanceStep::FormNextGroup => maintenance.form_next_group().await,
+                MaintenanceStep::CedeSlots(owner) => maintenance.cede_slots(owner).await,
             };
             if let Err(reason) = result {
                 tracing::debug!("partitioning will be continued: {reason}");
@@ -131,9 +186,10 @@ impl Groups {
     }
 
     async fn remove_moved_nodes(&self, to: SplitTarget) -> Result<(), MembershipChangeError> {
-        for peer in self.group().state().members {
-            if peer.destination_group.is_some() && self.group().split_in_progress() == Some(to) {
-                self.group().remove(peer.member.id).await?;
+        for peer in self.node.group().state().members {
+            if peer.destination_group.is_some() && self.node.group().split_in_progress() == Some(to)
+            {
+                self.node.group().remove(peer.member.id).await?;
             }
         }
         Ok(())
@@ -142,8 +198,14 @@ impl Groups {
     async fn cede_slots(&self, owner: SplitAttempt) -> Result<(), MembershipChangeError> {
         // The split may be in the log but not yet applied on this node. In that case the first command finds that the
         // slots are already handed over, or the second finds nothing to cede.
-        if self.run_split_command(COMMIT_SPLIT_ID, owner, &[]).await?
-            || !self.run_split_command(CEDE_SLOTS_ID, owner, &[]).await?
+        if self
+            .splits
+            .run_split_command(COMMIT_SPLIT_ID, owner, &[])
+            .await?
+            || !self
+                .splits
+                .run_split_command(CEDE_SLOTS_ID, owner, &[])
+                .await?
         {
             return Ok(());
         }
@@ -152,16 +214,17 @@ impl Groups {
             "group {group} has the slots from {group} on, by a split that this group's recovery did not know of: \
              what was written to them here since is dropped"
         );
-        self.wait_until(SPLIT_WAIT_MS, || {
-            !self.catalog.borrow().home_range().contains(group)
-        })
-        .await;
+        self.node
+            .wait_until(SPLIT_WAIT_MS, || {
+                !self.node.catalog().home_range().contains(group)
+            })
+            .await;
         Ok(())
     }
 
     /// Splits off the next group while a cluster with several groups is being bootstrapped.
     async fn form_next_group(self: &Rc<Self>) -> Result<(), MembershipChangeError> {
-        let (catalog, state) = (self.catalog(), self.group().state());
+        let (catalog, state) = (self.node.catalog(), self.node.group().state());
         let planned = catalog.planned_group_count();
         let members: Vec<&MemberState> = state
             .members
@@ -183,10 +246,10 @@ impl Groups {
             )));
         }
         for id in &ids {
-            self.group().demote(*id).await?;
+            self.node.group().demote(*id).await?;
         }
         let slot = usize::from(catalog.home_range().end) * (planned - 1) / planned;
-        self.split_group(ids, Some(slot as u16), true).await
+        self.splits.split_group(ids, Some(slot as u16), true).await
     }
 }
 
@@ -245,16 +308,16 @@ mod tests {
             };
             let all: Vec<MemberState> = (0..).zip(zones.chars()).map(member).collect();
             let mut remaining: Vec<&MemberState> = all.iter().collect();
-            let mut groups = Vec::new();
+            let mut maintenance = Vec::new();
             for _ in 0..2 {
                 let ids = choose_new_members(&remaining, 0, 3);
-                groups.push(
+                maintenance.push(
                     remaining
                         .extract_if(.., |peer| ids.contains(&peer.member.id))
                         .collect(),
                 );
             }
-            groups.push(remaining);
+            maintenance.push(remaining);
             let zones_of = |group: Vec<&MemberState>| {
                 group
                     .iter()
@@ -262,7 +325,7 @@ mod tests {
                     .collect::<String>()
             };
             assert_eq!(
-                groups.into_iter().map(zones_of).collect::<Vec<_>>(),
+                maintenance.into_iter().map(zones_of).collect::<Vec<_>>(),
                 expected,
                 "{zones}"
             );

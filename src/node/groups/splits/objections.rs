@@ -16,18 +16,21 @@ use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
 use crate::raft::{Member, MemberState, MembershipChangeError, PeerCall};
 use crate::rt::{self, net};
+use bytes::Bytes;
 
-use super::Groups;
-use super::split::{POLL_INTERVAL, invalid_request_error, retryable_error};
-use super::usage::SplitImpact;
+use super::POLL_INTERVAL;
+use super::Splits;
+use crate::node::groups::local_node::ok_response;
+use crate::node::groups::local_node::{invalid_request_error, retryable_error};
+use crate::node::groups::usage::SplitImpact;
 
-impl Groups {
+impl Splits {
     /// Resolves `ids` to the learners that will form the new group.
     pub(super) fn resolve_learners(
         &self,
         ids: &[u64],
     ) -> Result<Vec<Member>, MembershipChangeError> {
-        let state = self.group().state();
+        let state = self.node.group().state();
         let named = state
             .members
             .iter()
@@ -64,9 +67,13 @@ impl Groups {
         Ok(learners)
     }
 
+    pub fn serve_split_objections(&self) -> Bytes {
+        ok_response(self.local_split_objection().unwrap_or_default().as_bytes())
+    }
+
     /// Describes what a split would break for this node's clients, if anything.
-    pub(super) fn local_split_objection(&self) -> Option<String> {
-        let usage = self.usage.borrow();
+    fn local_split_objection(&self) -> Option<String> {
+        let usage = self.node.usage();
         let mut objections = Vec::new();
         for (kind, what, remedy) in [
             (
@@ -92,7 +99,7 @@ impl Groups {
             if !others.is_empty() {
                 objections.push(format!("{what} ({})", others.join(", ")));
             }
-            if !covered.is_empty() && !self.catalog().is_cluster_scope() {
+            if !covered.is_empty() && !self.node.catalog().is_cluster_scope() {
                 let names = covered.join(", ");
                 objections.push(format!(
                     "{what} ({names}) unless {remedy}keyspace-scope is cluster"
@@ -115,9 +122,9 @@ impl Groups {
         ids: &[u64],
         force: bool,
     ) -> Result<(), MembershipChangeError> {
-        let state = self.group().state();
+        let state = self.node.group().state();
         let mut objections = resilience_objections(&state.voters, &self.resolve_learners(ids)?);
-        objections.extend(self.catalog().missing_groups().map(|group| {
+        objections.extend(self.node.catalog().missing_groups().map(|group| {
             format!(
                 "group {group} has been missing since a forced recovery, and would lose its keys to the new group if \
                  it returns"
@@ -148,7 +155,10 @@ impl Groups {
         let address = address_of(member);
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         loop {
-            let call = self.call_node(&address, self.request_header(PeerCall::SplitObjections));
+            let call = self.node.call_node(
+                &address,
+                self.node.request_header(PeerCall::SplitObjections),
+            );
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             match response
                 .and_then(Result::ok)

@@ -7,6 +7,15 @@
 //!
 //! The *catalog* is a group's replicated state other than keys. A group's *epoch* is its incarnation number.
 
+mod decision;
+mod maintenance;
+mod objections;
+mod unowned;
+
+pub use maintenance::Maintenance;
+pub use unowned::UnownedKeys;
+
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -17,44 +26,80 @@ use crate::base::limits::{
     DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_INTERVAL_MS, PROMOTION_LAG_ENTRIES_MAX,
     SPLIT_WAIT_MS,
 };
-use crate::base::slot::{SLOTS, SlotRange};
+use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, SplitAttempt, version};
-use crate::command::group_split::MEASURE_SLOT_SIZES_ID;
 use crate::data::keyspace::DigestRequest;
-use crate::net::resp::owned::Reply;
 use crate::node::cluster::digests::DigestSample;
-use crate::node::cluster::membership::Partitioner;
 use crate::node::cluster::view::address_of;
+use crate::node::groups::local_node::{invalid_request_error, retryable_error};
+use crate::node::groups::moves::run_move_step;
+use crate::node::groups::walk::slot_sizes;
 use crate::raft::{EPOCH_MAX, Member, MembershipChangeError};
 use crate::rt;
 
-use super::Groups;
-use super::walk::KeyspaceWalk;
-
-/// The size of one record in the reply to [`MEASURE_SLOT_SIZES_ID`]: a key's slot (u16) and its size in bytes (u64).
-const SIZE_RECORD_BYTES: usize = 10;
+use crate::node::groups::fence::Fence;
+use crate::node::groups::gossip::Gossip;
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::task_lock::TaskLock;
+use crate::node::groups::transactions::Locks;
+use crate::node::groups::walk::KeyspaceWalk;
 
 /// The delay between polls of a learner or of the new group.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
+const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
 
-pub(super) fn invalid_request_error<T>(
-    reason: impl Into<String>,
-) -> Result<T, MembershipChangeError> {
-    Err(MembershipChangeError::Invalid(reason.into()))
+/// Starts splits, and commits or aborts them.
+pub struct Splits {
+    node: Rc<LocalNode>,
+    gossip: Rc<Gossip>,
+    fence: Rc<Fence>,
+    locks: Rc<Locks>,
+    split_lock: TaskLock,
+    /// While this leader waits for a new group to request its slots: the split, this leader's term, and the monotonic
+    /// time at which the wait began.
+    split_undecided_since: Cell<Option<((SplitAttempt, u64), u64)>>,
+    /// The number of Redis replicas that are attached to this node with `PSYNC`.
+    redis_replica_count: Cell<usize>,
 }
 
-pub(super) fn retryable_error<T>(reason: impl Into<String>) -> Result<T, MembershipChangeError> {
-    Err(MembershipChangeError::Timeout(reason.into()))
-}
+impl Splits {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        gossip: &Rc<Gossip>,
+        fence: &Rc<Fence>,
+        locks: &Rc<Locks>,
+    ) -> Rc<Splits> {
+        Rc::new(Splits {
+            node: node.clone(),
+            gossip: gossip.clone(),
+            fence: fence.clone(),
+            locks: locks.clone(),
+            split_lock: TaskLock::default(),
+            split_undecided_since: Cell::new(None),
+            redis_replica_count: Cell::new(0),
+        })
+    }
 
-impl Groups {
+    /// Whether this node is executing `RAFT SPLIT`.
+    pub fn is_splitting(&self) -> bool {
+        self.split_lock.is_locked()
+    }
+
+    /// The lock that a split holds from its first check to its decision.
+    pub fn lock(&self) -> TaskLock {
+        self.split_lock.clone()
+    }
+
+    pub fn set_redis_replica_count(&self, count: usize) {
+        self.redis_replica_count.set(count);
+    }
+
     /// Turns the learners `ids` into a new group that takes over this group's slots from `slot` on. Without `slot`, the
     /// data is divided evenly.
     ///
     /// # Errors
     /// If a precondition does not hold, or the split fails.
-    pub(super) async fn split_group(
+    pub async fn split_group(
         self: &Rc<Self>,
         ids: Vec<u64>,
         slot: Option<u16>,
@@ -63,26 +108,31 @@ impl Groups {
         let Some(_splitting) = self.split_lock.try_lock() else {
             return retryable_error("another split is in progress");
         };
-        let term = self.group().status().term;
+        let term = self.node.group().status().term;
         let learners = self.resolve_learners(&ids)?;
-        self.wait_until(SPLIT_WAIT_MS, || !self.catalog.borrow().has_unowned_keys())
+        self.node
+            .wait_until(SPLIT_WAIT_MS, || !self.node.catalog().has_unowned_keys())
             .await;
-        check_catalog_allows_split(&self.catalog(), slot)?;
-        self.check_sole_slot_owner().await?;
+        check_catalog_allows_split(&self.node.catalog(), slot)?;
+        check_sole_slot_owner(&self.node).await?;
         self.check_split_objections(&ids, force).await?;
         self.check_learners_caught_up(&learners).await?;
         let split_slot = match slot {
             Some(slot) => slot,
-            None => median_slot(&self.slot_sizes().await?, self.catalog().owned_slots()),
+            None => median_slot(
+                &slot_sizes(&self.node).await?,
+                self.node.catalog().owned_slots(),
+            ),
         };
-        let group = id_of_new_group(&self.catalog(), split_slot)?;
+        let group = id_of_new_group(&self.node.catalog(), split_slot)?;
         self.compare_digests(&learners).await?;
         self.check_split_objections(&ids, force).await?;
         self.check_learners_caught_up(&learners).await?;
         // The digest comparison has committed entries in this term, so this node's catalog is now up to date.
-        self.check_sole_slot_owner().await?;
-        check_catalog_allows_split(&self.catalog(), Some(split_slot))?;
+        check_sole_slot_owner(&self.node).await?;
+        check_catalog_allows_split(&self.node.catalog(), Some(split_slot))?;
         let drain = self
+            .locks
             .drain_locks(
                 SlotRange {
                     start: split_slot,
@@ -91,18 +141,17 @@ impl Groups {
                 .into(),
             )
             .await?;
-        if self.catalog().has_seen_moves() {
-            self.run_move_step("plan-split", &[&group, &split_slot])
-                .await?;
+        if self.node.catalog().has_seen_moves() {
+            run_move_step(&self.node, "plan-split", &[&group, &split_slot]).await?;
         }
-        if self.group().status().term != term {
+        if self.node.group().status().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
         }
         let epoch = self.new_group_epoch()?;
-        self.rpc().leaving_learners.replace(ids.clone());
-        self.rpc().sequencer.reject_batches_from_nodes(&ids);
-        let split = self.group().split(&ids, group, epoch).await;
-        self.rpc().leaving_learners.take();
+        self.node.rpc().leaving_learners.replace(ids.clone());
+        self.node.rpc().sequencer.reject_batches_from_nodes(&ids);
+        let split = self.node.group().split(&ids, group, epoch).await;
+        self.node.rpc().leaving_learners.take();
         drop(drain);
         split?;
         if let Some(epoch) = epoch {
@@ -115,8 +164,9 @@ impl Groups {
             addresses.join(", ")
         );
         self.wait_for_new_group_leader(group).await;
-        self.store_map_if_changed();
-        self.wait_until(GOSSIP_INTERVAL_MS, || self.is_map_stored())
+        self.gossip.store_map_if_changed();
+        self.node
+            .wait_until(GOSSIP_INTERVAL_MS, || self.gossip.is_map_stored())
             .await;
         Ok(())
     }
@@ -124,40 +174,17 @@ impl Groups {
     /// The epoch for the new group, or `None` for a split that takes effect at once and cannot be aborted. Such splits
     /// are used below cluster version 3, and during a bootstrap, which has no data to protect and no nodes to spare.
     fn new_group_epoch(&self) -> Result<Option<u32>, MembershipChangeError> {
-        let catalog = self.catalog();
-        let last = catalog.split_epoch().max(self.group().epoch());
+        let catalog = self.node.catalog();
+        let last = catalog.split_epoch().max(self.node.group().epoch());
         if last >= EPOCH_MAX {
             return invalid_request_error(
                 "this group has used up its epochs: restore a backup into a new cluster",
             );
         }
-        Ok((catalog.version() >= version::THIRD && !self.is_bootstrapping()).then_some(last + 1))
-    }
-
-    /// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
-    /// new group on those slots would supersede that owner, which would then drop its keys.
-    pub(super) async fn check_sole_slot_owner(&self) -> Result<(), MembershipChangeError> {
-        let conflict = || {
-            let (map, catalog) = (self.cluster.group_map.borrow(), self.catalog());
-            let slots = catalog.home_range();
-            let mut others = map
-                .groups_with_final_split()
-                .map(|one| one.group)
-                .filter(|id| *id != slots.start);
-            others.find_map(|id| match slots.contains(id) {
-                true => Some(format!("group {id} has the slots from {id} on")),
-                false => (catalog.generation() > 0 && !map.has_had_leader(id)).then(|| {
-                    format!(
-                        "group {id} has not answered, and may know of a split that a forced recovery has lost: \
-                         bring it back or restore it first"
-                    )
-                }),
-            })
-        };
-        // A newly started leader needs a round of gossip before it has heard from the other groups.
-        self.wait_until(GOSSIP_INTERVAL_MS, || conflict().is_none())
-            .await;
-        conflict().map_or(Ok(()), retryable_error)
+        Ok(
+            (catalog.version() >= version::THIRD && !self.node.is_bootstrapping())
+                .then_some(last + 1),
+        )
     }
 
     async fn check_learners_caught_up(
@@ -165,7 +192,10 @@ impl Groups {
         learners: &[Member],
     ) -> Result<(), MembershipChangeError> {
         let lagging = || {
-            let (members, last) = (self.group().progress()?, self.group().last_index());
+            let (members, last) = (
+                self.node.group().progress()?,
+                self.node.group().last_index(),
+            );
             learners.iter().find_map(|learner| {
                 let member = members.iter().find(|member| member.id == learner.id);
                 let matched = member.and_then(|member| member.matched_index);
@@ -174,7 +204,9 @@ impl Groups {
                 (!is_near).then(|| (&learner.address, matched.unwrap_or(0), last))
             })
         };
-        self.wait_until(SPLIT_WAIT_MS, || lagging().is_none()).await;
+        self.node
+            .wait_until(SPLIT_WAIT_MS, || lagging().is_none())
+            .await;
         match lagging() {
             Some((address, index, last)) => retryable_error(format!(
                 "{address} has not caught up: it has entry {index} of {last}"
@@ -183,41 +215,12 @@ impl Groups {
         }
     }
 
-    /// Measures the data in each slot, in bytes.
-    pub(super) async fn slot_sizes(&self) -> Result<Vec<u64>, MembershipChangeError> {
-        let (mut weights, mut walk) = (vec![0; SLOTS], KeyspaceWalk::new(&self.usage.borrow()));
-        while let Some(slice) = walk.current_slice() {
-            let Reply::Array(shard_replies) = self
-                .run_internal_command(
-                    MEASURE_SLOT_SIZES_ID,
-                    &[slice.to_u64().to_string().as_bytes()],
-                )
-                .await?
-            else {
-                return retryable_error("cannot weigh the slots");
-            };
-            let mut keys = 0;
-            for shard_reply in shard_replies {
-                let Reply::Bytes(records) = shard_reply else {
-                    continue;
-                };
-                for [low, high, bytes @ ..] in records.as_chunks::<SIZE_RECORD_BYTES>().0 {
-                    weights[usize::from(u16::from_le_bytes([*low, *high])) % SLOTS] +=
-                        u64::from_le_bytes(*bytes);
-                    keys += 1;
-                }
-            }
-            walk.advance(keys);
-        }
-        Ok(weights)
-    }
-
     /// Checks that each learner has the same data as this node. Each slice of the keyspace gets a log entry that makes
     /// all replicas compute its digest.
     async fn compare_digests(&self, learners: &[Member]) -> Result<(), MembershipChangeError> {
         let (rpc, mut walk, mut samples) = (
-            self.rpc(),
-            KeyspaceWalk::new(&self.usage.borrow()),
+            self.node.rpc(),
+            KeyspaceWalk::new(&self.node.usage()),
             Vec::new(),
         );
         if let Some(mismatch) = rpc.digest_peers.digests.view().mismatch {
@@ -229,10 +232,11 @@ impl Groups {
             let index = rpc.sequencer.position().index;
             rpc.sequencer.request_digest(DigestRequest::Sum(slice));
             let find_sample = || rpc.digest_peers.digests.sample_after(index, slice);
-            self.wait_until(SPLIT_WAIT_MS, || {
-                find_sample().is_some() || !self.is_leader_with_quorum()
-            })
-            .await;
+            self.node
+                .wait_until(SPLIT_WAIT_MS, || {
+                    find_sample().is_some() || !self.node.is_leader_with_quorum()
+                })
+                .await;
             let sample = find_sample().ok_or(Unavailable::Busy("the log makes no progress"))?;
             walk.advance(sample.digest.entry_count());
             samples.push(sample);
@@ -257,8 +261,9 @@ impl Groups {
     ) -> Result<(), MembershipChangeError> {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         let address = &learner.address;
-        while Instant::now() < deadline && !self.has_stopped() {
+        while Instant::now() < deadline && !self.node.has_stopped() {
             let remote = self
+                .node
                 .rpc()
                 .digest_peers
                 .fetch_digests(&address_of(learner))
@@ -287,11 +292,40 @@ impl Groups {
     /// Waits for the new group's first leader, so that this node's next redirects and topology replies include it.
     async fn wait_for_new_group_leader(self: &Rc<Self>, id: u16) {
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
-        while self.leader_of(id).is_none() && Instant::now() < deadline && !self.has_stopped() {
+        while self.node.leader_of(id).is_none()
+            && Instant::now() < deadline
+            && !self.node.has_stopped()
+        {
             rt::sleep(POLL_INTERVAL).await;
-            self.poll_group(id, false).await;
+            self.gossip.poll_group(id, false).await;
         }
     }
+}
+
+/// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
+/// new group on those slots would supersede that owner, which would then drop its keys.
+pub async fn check_sole_slot_owner(node: &LocalNode) -> Result<(), MembershipChangeError> {
+    let conflict = || {
+        let (map, catalog) = (node.map(), node.catalog());
+        let slots = catalog.home_range();
+        let mut others = map
+            .groups_with_final_split()
+            .map(|one| one.group)
+            .filter(|id| *id != slots.start);
+        others.find_map(|id| match slots.contains(id) {
+            true => Some(format!("group {id} has the slots from {id} on")),
+            false => (catalog.generation() > 0 && !map.has_had_leader(id)).then(|| {
+                format!(
+                    "group {id} has not answered, and may know of a split that a forced recovery has lost: \
+                     bring it back or restore it first"
+                )
+            }),
+        })
+    };
+    // A newly started leader needs a round of gossip before it has heard from the other groups.
+    node.wait_until(GOSSIP_INTERVAL_MS, || conflict().is_none())
+        .await;
+    conflict().map_or(Ok(()), retryable_error)
 }
 
 fn check_catalog_allows_split(

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SLOT_CLEANUP_POLL_MS, SPLIT_WAIT_MS};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
@@ -20,8 +19,10 @@ use crate::node::cluster::view::address_of;
 use crate::raft::{MemberState, MembershipChangeError, PeerCall};
 use crate::rt::{self, net};
 
-use super::walk::KeyspaceWalk;
-use super::{Groups, ok_response};
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::local_node::ok_response;
+use crate::node::groups::walk::KeyspaceWalk;
+use std::rc::Rc;
 
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(SLOT_CLEANUP_POLL_MS);
 
@@ -32,26 +33,36 @@ fn encode_slots(slots: &SlotSet) -> Vec<u8> {
     bytes
 }
 
-impl Groups {
+pub struct UnownedKeys {
+    node: Rc<LocalNode>,
+}
+
+impl UnownedKeys {
+    pub fn new(node: &Rc<LocalNode>) -> Rc<UnownedKeys> {
+        Rc::new(UnownedKeys { node: node.clone() })
+    }
+
     /// Drops the keys outside this group's slots, which end at `end`. Replicas delete no such key until a leader has
     /// called this.
     pub(super) async fn drop_unowned_keys(&self, end: u16) -> Result<(), MembershipChangeError> {
         // A new leader's view of the group's slots may be outdated. So the internal commands carry `end`, and do
         // nothing if a later split has changed it.
-        let (term, end_arg) = (self.group().status().term, end.to_string());
-        if self.catalog().version() >= version::THIRD {
-            self.run_internal_command(ALLOW_KEY_DROP_ID, &[end_arg.as_bytes()])
+        let (term, end_arg) = (self.node.group().status().term, end.to_string());
+        if self.node.catalog().version() >= version::THIRD {
+            self.node
+                .run_internal_command(ALLOW_KEY_DROP_ID, &[end_arg.as_bytes()])
                 .await?;
-            self.wait_until_keys_dropped(self.catalog().kept_slots(), term)
+            self.wait_until_keys_dropped(self.node.catalog().kept_slots(), term)
                 .await?;
         } else {
             self.drop_keys_through_log(&end_arg, term).await?;
         }
-        self.run_internal_command(FINISH_KEY_DROP_ID, &[end_arg.as_bytes()])
+        self.node
+            .run_internal_command(FINISH_KEY_DROP_ID, &[end_arg.as_bytes()])
             .await?;
-        let has_arrived = || !self.catalog.borrow().has_unowned_keys();
-        self.wait_until(SPLIT_WAIT_MS, has_arrived).await;
-        let catalog = self.catalog();
+        let has_arrived = || !self.node.catalog().has_unowned_keys();
+        self.node.wait_until(SPLIT_WAIT_MS, has_arrived).await;
+        let catalog = self.node.catalog();
         let what = if catalog.has_seen_moves() {
             "cleanup"
         } else {
@@ -72,9 +83,9 @@ impl Groups {
         term: u64,
     ) -> Result<(), MembershipChangeError> {
         let started = Instant::now();
-        while self.usage.borrow().slots_if_no_unowned_keys().as_ref() != Some(slots) {
-            self.check_still_leader(term)?;
-            if self.has_stopped() || self.catalog().kept_slots() != slots {
+        while self.node.usage().slots_if_no_unowned_keys().as_ref() != Some(slots) {
+            self.node.check_still_leader(term)?;
+            if self.node.has_stopped() || self.node.catalog().kept_slots() != slots {
                 return Err(MembershipChangeError::Timeout(
                     "the drop was interrupted".into(),
                 ));
@@ -83,21 +94,21 @@ impl Groups {
         }
         let deadline = Instant::now() + started.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
         while Instant::now() < deadline && self.is_any_member_dropping_keys(slots).await {
-            self.check_still_leader(term)?;
+            self.node.check_still_leader(term)?;
             rt::sleep(DROP_POLL_INTERVAL).await;
         }
-        self.check_still_leader(term)
+        self.node.check_still_leader(term)
     }
 
     /// Whether another member reports that it still has keys outside `slots`.
     async fn is_any_member_dropping_keys(&self, slots: &SlotSet) -> bool {
-        let state = self.group().state();
+        let state = self.node.group().state();
         let is_dropping = async |peer: &MemberState| {
             let (address, request) = (
                 address_of(&peer.member),
-                self.request_header(PeerCall::SlotsIfNoUnownedKeys),
+                self.node.request_header(PeerCall::SlotsIfNoUnownedKeys),
             );
-            let call = self.rpc().transport.call(&address, request.freeze());
+            let call = self.node.rpc().transport.call(&address, request.freeze());
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             let response = response.and_then(Result::ok);
             let clean = response.as_deref().and_then(rpc::parse_ok);
@@ -111,7 +122,7 @@ impl Groups {
 
     /// Responds with this node's slot range, or with an empty payload while the node still has unowned keys.
     pub fn serve_slots_if_no_unowned_keys(&self) -> Bytes {
-        let slots = self.usage.borrow().slots_if_no_unowned_keys();
+        let slots = self.node.usage().slots_if_no_unowned_keys();
         ok_response(&slots.as_ref().map(encode_slots).unwrap_or_default())
     }
 
@@ -121,11 +132,12 @@ impl Groups {
         end: &str,
         term: u64,
     ) -> Result<(), MembershipChangeError> {
-        let mut walk = KeyspaceWalk::new(&self.usage.borrow());
+        let mut walk = KeyspaceWalk::new(&self.node.usage());
         while let Some(slice) = walk.current_slice() {
-            self.check_still_leader(term)?;
+            self.node.check_still_leader(term)?;
             let slice = slice.to_u64().to_string();
             match self
+                .node
                 .run_internal_command(DROP_UNOWNED_KEYS_ID, &[end.as_bytes(), slice.as_bytes()])
                 .await?
             {
@@ -134,12 +146,5 @@ impl Groups {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn check_still_leader(&self, term: u64) -> Result<(), MembershipChangeError> {
-        match self.is_leader_with_quorum() && self.group().status().term == term {
-            true => Ok(()),
-            false => Err(Unavailable::NoLeader.into()),
-        }
     }
 }

@@ -23,9 +23,10 @@ use crate::node::cluster::rpc;
 use crate::raft::{MemberState, MembershipChangeError, PeerCall, SplitTarget};
 use crate::rt::{self, net};
 
-use super::fence::REJOIN_ADVICE;
-use super::split::{invalid_request_error, retryable_error};
-use super::{Groups, ok_response};
+use super::Splits;
+use crate::node::groups::fence::REJOIN_ADVICE;
+use crate::node::groups::local_node::ok_response;
+use crate::node::groups::local_node::{invalid_request_error, retryable_error};
 
 /// Reply to the new group: the slots are handed over to it.
 const SLOTS_GRANTED: u8 = 1;
@@ -35,11 +36,11 @@ const SPLIT_ABORTED: u8 = 2;
 /// been through a forced recovery or a restore since the split, and may have lost that entry.
 const DECISION_MAYBE_LOST: u8 = 3;
 
-impl Groups {
+impl Splits {
     /// Runs the internal split command `id` through this group's log. Returns whether the slots are handed over.
     ///
     /// # Errors
-    /// As [`Groups::run_internal_command`].
+    /// As [`LocalNode::run_internal_command`].
     pub(super) async fn run_split_command(
         &self,
         id: u16,
@@ -52,39 +53,25 @@ impl Groups {
             .chain(extra_args)
             .map(String::as_bytes)
             .collect();
-        match self.run_internal_command(id, &arguments).await? {
+        match self.node.run_internal_command(id, &arguments).await? {
             Reply::Int(is_given) => Ok(is_given == 1),
             _ => retryable_error("unexpected reply"),
         }
     }
 
-    /// If this node is in a new group that does not own its slots yet: the split that created the group, and the id of
-    /// the parent group, which commits or aborts it.
-    pub(super) fn awaited_split(&self) -> Option<(SplitAttempt, u16)> {
-        let catalog = self.catalog.borrow();
-        // If the new group has no quorum, its fork entry is not applied, and the catalog still shows the split as the
-        // old group sees it.
-        let forked = catalog
-            .undecided_split()
-            .map(|attempt| (attempt, catalog.group_id()));
-        // During log replay, the catalog also shows earlier splits, which created this group's ancestors. Ignore those.
-        let awaited = catalog.awaited_split().or(forked);
-        awaited.filter(|(attempt, _)| attempt.group == self.group().id())
-    }
-
     /// Whether this node leads a new group with a quorum, and has applied the fork entry.
     pub(super) fn is_ready_for_slots(&self) -> bool {
-        self.is_leader_with_quorum() && self.catalog().awaited_split().is_some()
+        self.node.is_leader_with_quorum() && self.node.catalog().awaited_split().is_some()
     }
 
     /// In the new group: requests the slots from the old group, and acts on its decision. A node that is not
-    /// [ready](Groups::is_ready_for_slots) only asks whether the split was aborted.
+    /// [ready](Splits::is_ready_for_slots) only asks whether the split was aborted.
     pub(super) async fn request_slots(
         self: &Rc<Self>,
         attempt: SplitAttempt,
         parent: u16,
     ) -> Result<(), MembershipChangeError> {
-        let term = self.group().status().term;
+        let term = self.node.group().status().term;
         let is_ready = self.is_ready_for_slots();
         if !is_ready {
             rt::sleep(Duration::from_millis(GOSSIP_INTERVAL_MS)).await;
@@ -100,11 +87,11 @@ impl Groups {
                 rt::failpoint("slots-given");
                 let (mut command, group) = (Vec::new(), attempt.group.to_string());
                 mutation::write_slices(&mut command, TAKE_SLOT_OWNERSHIP_ID, mutation::NO_SINGLE_SLOT, 0, &[group.as_bytes()]);
-                let logged = self.unless_stopped(self.rpc().sequencer.bypass_gate(command, term)).await;
+                let logged = self.node.unless_stopped(self.node.rpc().sequencer.bypass_gate(command, term)).await;
                 logged.and_then(Result::ok).ok_or(Unavailable::Stopping)??;
-                self.wait_until(SPLIT_WAIT_MS, || self.awaited_split().is_none()).await;
+                self.node.wait_until(SPLIT_WAIT_MS, || self.node.awaited_split().is_none()).await;
             }
-            Some(SplitDecision::Aborted) => self.fence(format!(
+            Some(SplitDecision::Aborted) => self.fence.fence(format!(
                 "the split that named this node for group {} was aborted, and group {parent} has kept the slots. \
                  {REJOIN_ADVICE}",
                 attempt.group
@@ -121,18 +108,19 @@ impl Groups {
         is_ready: bool,
     ) -> Option<SplitDecision> {
         let query = async |to| {
-            let mut request = self.request_header(PeerCall::DecideSplit);
+            let mut request = self.node.request_header(PeerCall::DecideSplit);
             request.put_u16_le(parent);
             request.put_u16_le(attempt.group);
             request.put_u32_le(attempt.epoch);
             request.put_u8(is_ready.into());
             let timeout = Duration::from_millis(GOSSIP_INTERVAL_MS);
-            net::with_timeout(timeout, self.call_node(&to, request))
+            net::with_timeout(timeout, self.node.call_node(&to, request))
                 .await?
                 .ok()
         };
-        let leader = self.leader_of(parent).map(|(_, address)| address);
-        let mut response = query(leader.or_else(|| self.next_member_to_poll(parent))?).await?;
+        let leader = self.node.leader_of(parent).map(|(_, address)| address);
+        let mut response =
+            query(leader.or_else(|| self.gossip.next_member_to_poll(parent))?).await?;
         if let Some(leader) = rpc::redirect_target(&response) {
             response = query(leader).await?;
         }
@@ -151,10 +139,10 @@ impl Groups {
     async fn has_never_owned_slots(&self) -> bool {
         // The shards have applied the fork entry. If the log has an entry that takes ownership of the slots, it follows
         // soon after, so a short wait for it is enough.
-        let owns = || self.awaited_split().is_none();
-        self.is_leader_with_quorum()
-            && self.group().wait_committed_applied().await.is_ok()
-            && !self.wait_until(SPLIT_WAIT_MS, owns).await
+        let owns = || self.node.awaited_split().is_none();
+        self.node.is_leader_with_quorum()
+            && self.node.group().wait_committed_applied().await.is_ok()
+            && !self.node.wait_until(SPLIT_WAIT_MS, owns).await
     }
 
     /// In the old group: handles the new group's request for its slots.
@@ -171,24 +159,26 @@ impl Groups {
         let Some((parent, attempt, is_ready)) = decode() else {
             return rpc::error("truncated request");
         };
-        if !self.is_leader_with_quorum() || self.group().id() != parent {
+        if !self.node.is_leader_with_quorum() || self.node.group().id() != parent {
             let leader = self
+                .node
                 .group()
                 .leader()
-                .filter(|_| self.group().id() == parent);
+                .filter(|_| self.node.group().id() == parent);
             return rpc::not_leader(leader.as_ref().map(|leader| &leader.address[..]));
         }
         // A split's epoch is higher than the old group's epoch, unless a forced recovery has since raised the latter.
         // Such a recovery may have lost the handover.
-        let refusal = match attempt.epoch > self.group().epoch() {
+        let refusal = match attempt.epoch > self.node.group().epoch() {
             true => SPLIT_ABORTED,
             false => DECISION_MAYBE_LOST,
         };
         if !is_ready {
-            let is_aborted = self.catalog().split_decision(attempt) == Some(SplitDecision::Aborted);
+            let is_aborted =
+                self.node.catalog().split_decision(attempt) == Some(SplitDecision::Aborted);
             return ok_response(is_aborted.then_some(refusal).as_slice());
         }
-        let members = self.group().state().members.into_iter();
+        let members = self.node.group().state().members.into_iter();
         let leaves = |one: &MemberState| one.destination_group == Some(attempt.group);
         let addresses: Vec<String> = members
             .filter(leaves)
@@ -206,7 +196,10 @@ impl Groups {
     /// On the old group's leader: whether it has waited too long for the new group to request its slots. Called about
     /// ten times a second.
     pub(super) fn is_split_overdue(&self, attempt: SplitAttempt) -> bool {
-        let (now_ms, waiting) = (clock::monotonic_ms(), (attempt, self.group().status().term));
+        let (now_ms, waiting) = (
+            clock::monotonic_ms(),
+            (attempt, self.node.group().status().term),
+        );
         let since = self
             .split_undecided_since
             .get()
@@ -233,17 +226,18 @@ impl Groups {
     }
 
     /// Implements `RAFT SPLIT ABORT`.
-    pub(super) async fn abort_split_on_request(&self) -> Result<(), MembershipChangeError> {
+    pub async fn abort_split_on_request(&self) -> Result<(), MembershipChangeError> {
         // A forced recovery removes the learners that were to form the new group from the membership, but leaves the
         // split undecided. The split is then recorded only in the catalog.
-        let unmarked = self
-            .catalog()
-            .undecided_split()
-            .map(|SplitAttempt { group, epoch }| SplitTarget {
-                group,
-                epoch: Some(epoch),
-            });
-        let Some(SplitTarget { group, epoch }) = self.group().split_in_progress().or(unmarked)
+        let unmarked =
+            self.node
+                .catalog()
+                .undecided_split()
+                .map(|SplitAttempt { group, epoch }| SplitTarget {
+                    group,
+                    epoch: Some(epoch),
+                });
+        let Some(SplitTarget { group, epoch }) = self.node.group().split_in_progress().or(unmarked)
         else {
             return invalid_request_error("no split is waiting for its new group");
         };
@@ -255,7 +249,10 @@ impl Groups {
         self.abort_split_attempt(SplitAttempt { group, epoch }, "on request")
             .await?;
         // Wait until the split's learners are removed from the membership, because only then can they rejoin.
-        self.wait_until(SPLIT_WAIT_MS, || self.group().split_in_progress().is_none())
+        self.node
+            .wait_until(SPLIT_WAIT_MS, || {
+                self.node.group().split_in_progress().is_none()
+            })
             .await;
         Ok(())
     }
@@ -268,11 +265,12 @@ impl Groups {
         &self,
         attempt: SplitAttempt,
     ) -> Result<(), MembershipChangeError> {
-        let decision = || self.catalog.borrow().split_decision(attempt);
-        self.wait_until(SPLIT_ABORT_TIMEOUT_MS + SPLIT_WAIT_MS, || {
-            decision().is_some()
-        })
-        .await;
+        let decision = || self.node.catalog().split_decision(attempt);
+        self.node
+            .wait_until(SPLIT_ABORT_TIMEOUT_MS + SPLIT_WAIT_MS, || {
+                decision().is_some()
+            })
+            .await;
         match decision().ok_or(Unavailable::Uncertain)? {
             SplitDecision::Committed => Ok(()),
             SplitDecision::Aborted => invalid_request_error(
