@@ -16,6 +16,8 @@ pub mod legacy;
 pub mod limits;
 pub(crate) mod merge;
 pub mod metrics;
+pub(crate) mod payload;
+pub(crate) mod retry;
 pub(crate) mod shrink;
 pub mod slot;
 pub mod slot_owners;

@@ -53,6 +53,7 @@ pub mod lua;
 #[cfg(test)]
 mod metadata_tests;
 mod missing;
+pub mod move_step;
 pub mod moves;
 mod multi_shard;
 pub mod mutation;

@@ -16,6 +16,7 @@ use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
 use super::group_split::{CATALOG_WRITE_ROUTE, parse_scan_range};
+use super::move_step::MoveStep;
 use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
 
 /// `__move step argument..`: applies a step that changes only the catalog. Returns the group's outgoing move and its
@@ -52,7 +53,8 @@ pub(super) const SPECS: &[Spec] = &[
         -2,
         CATALOG_WRITE_ROUTE,
         |context, args| {
-            let change = change_for_step(context.latest_catalog(), args, context.version)?;
+            let step = MoveStep::parse(&Vec::from_iter(args.iter_from(1))).ok_or(Error::SYNTAX)?;
+            let change = step.change(context.latest_catalog(), context.version);
             apply_step(context, change)
         },
     ),
@@ -97,46 +99,6 @@ fn parse<T: FromStr>(args: Args<'_>, index: usize) -> Result<T, Error> {
         .try_get(index)
         .and_then(|bytes| str::from_utf8(bytes).ok());
     text.and_then(|text| text.parse().ok()).ok_or(Error::SYNTAX)
-}
-
-fn change_for_step(
-    catalog: &Catalog,
-    args: Args<'_>,
-    version: u64,
-) -> Result<Option<CatalogChange>, Error> {
-    Ok(match args.get(1) {
-        b"begin" => catalog.change_to_begin_move(parse(args, 2)?, parse(args, 3)?, parse(args, 4)?),
-        b"restart" => catalog.change_to_restart_move(
-            parse(args, 2)?,
-            parse(args, 3)?,
-            &parse::<String>(args, 4)?,
-        ),
-        b"pause" => catalog.change_to_pause_move(parse(args, 2)?, version),
-        b"resume" => catalog.change_to_resume_move(parse(args, 2)?),
-        b"decide" => {
-            catalog.change_to_decide_move(&parse(args, 2)?, parse(args, 3)?, parse(args, 4)?)
-        }
-        b"abort" => catalog.change_to_abort_move(parse(args, 2)?, &parse::<String>(args, 3)?),
-        b"finish" => catalog.change_to_finish_move(parse(args, 2)?),
-        b"reclaim" => catalog.change_to_reclaim_slots(parse(args, 2)?),
-        b"verified" => catalog.change_to_record_verification(parse(args, 2)?, parse(args, 3)?),
-        b"discard" => catalog.change_to_discard_diverged_copy(parse(args, 2)?),
-        b"import" => catalog.change_to_begin_import(
-            parse(args, 2)?,
-            parse(args, 3)?,
-            parse(args, 4)?,
-            version,
-        ),
-        b"cancel" => catalog.change_to_cancel_import(parse(args, 2)?),
-        b"own" => catalog.change_to_own_import(parse(args, 2)?, parse(args, 3)?, parse(args, 4)?),
-        b"close" => catalog.change_to_close_group(),
-        b"retire" => catalog.change_to_adopt_owners(
-            &crate::base::slot_owners::SlotOwners::with_retired_group(parse(args, 2)?),
-        ),
-        b"unify" => catalog.change_to_unify(),
-        b"plan-split" => catalog.change_to_plan_split(parse(args, 2)?, parse(args, 3)?),
-        _ => return Err(Error::SYNTAX),
-    })
 }
 
 fn apply_step(context: &mut Context<'_>, change: Option<CatalogChange>) -> Outcome<'static> {

@@ -14,8 +14,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hasher};
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
+use crate::base::payload::Payload;
 use crate::net::resp::Reply;
 
 use super::subscriptions::SubscriptionKind;
@@ -77,7 +78,7 @@ pub(super) fn put_length_prefixed(out: &mut Vec<u8>, name: &[u8]) {
 }
 
 pub(super) fn take_length_prefixed(bytes: &mut &[u8]) -> Option<Vec<u8>> {
-    let length = bytes.try_get_u32_le().ok()? as usize;
+    let length = bytes.read_u32()? as usize;
     let (name, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
     Some(name.to_vec())
@@ -101,13 +102,13 @@ impl CountsQuery {
 
     /// Decodes a query. `None` if it is malformed.
     pub fn decode(mut bytes: &[u8]) -> Option<CountsQuery> {
-        let kind = match bytes.try_get_u8().ok()? {
+        let kind = match bytes.read_u8()? {
             0 => SubscriptionKind::Channel,
             1 => SubscriptionKind::Pattern,
             2 => SubscriptionKind::ShardChannel,
             _ => return None,
         };
-        let filter = match bytes.try_get_u8().ok()? {
+        let filter = match bytes.read_u8()? {
             0 => NameFilter::All,
             1 => NameFilter::Glob(take_length_prefixed(&mut bytes)?),
             code @ (2 | 3) => {
@@ -178,7 +179,7 @@ impl ChannelCounts {
     pub fn decode(mut bytes: &[u8]) -> Option<ChannelCounts> {
         let mut counts = ChannelCounts::default();
         while !bytes.is_empty() {
-            let count = bytes.try_get_u64_le().ok()?;
+            let count = bytes.read_u64()?;
             counts.add(&take_length_prefixed(&mut bytes)?, count);
         }
         Some(counts)

@@ -12,9 +12,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
 use crate::base::limits::DROPPED_CHANNEL_NAMES_BYTES_MAX;
+use crate::base::payload::Payload;
 use crate::command::SPUBLISH_ID;
 
 use super::channel_counts::{put_length_prefixed, take_length_prefixed};
@@ -92,13 +93,13 @@ impl Gap {
 
     /// Returns `None` if the bytes are truncated.
     pub fn decode(mut bytes: &[u8]) -> Option<Gap> {
-        let (now, age_ms) = (Instant::now(), bytes.try_get_u64_le().ok()?);
+        let (now, age_ms) = (Instant::now(), bytes.read_u64()?);
         let last = now.checked_sub(Duration::from_millis(age_ms));
         let mut gap = Gap::new(last.unwrap_or(now));
-        if bytes.try_get_u8().ok()? != 0 {
+        if bytes.read_bool()? {
             gap.channels = None;
         }
-        while let Ok(kind) = bytes.try_get_u8() {
+        while let Some(kind) = bytes.read_u8() {
             gap.add(
                 kind != 0,
                 &take_length_prefixed(&mut bytes)?,

@@ -22,6 +22,7 @@ use crate::base::limits::{
     LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS, PUBLISH_TIMEOUT_MS,
     PUBSUB_PEER_QUEUE_BYTES_MAX, PUBSUB_RPC_BYTES_SOFT,
 };
+use crate::base::payload::Payload;
 use crate::raft::PeerCall;
 use crate::rt::CoreInstant;
 
@@ -237,7 +238,7 @@ impl PeerMessageQueue {
         match counts {
             Some(counts) => {
                 for receivers in queued.batch.receiver_counts.borrow_mut().iter_mut() {
-                    *receivers += u64::from(counts.try_get_u32_le().unwrap_or(0));
+                    *receivers += u64::from(counts.read_u32().unwrap_or(0));
                 }
             }
             None => self.drop_batch(&queued.batch, outcomes),

@@ -26,6 +26,7 @@ use crate::base::limits::{
     ACK_LONG_POLL_MS, ACK_REQUEST_ENTRIES_MAX, LEADER_REQUEST_RETRY_MS, PEER_FSYNC_RETRY_MS,
     WAIT_LONG_POLL_MS,
 };
+use crate::base::payload::Payload;
 use crate::node::raft_status::{RaftRole, RaftStatus};
 use crate::raft::{Group, MemberProgress, PeerCall, Transport};
 use crate::rt::{self, net};
@@ -244,9 +245,7 @@ impl AckWaiters {
 
     /// Serves `PeerCall::SyncLog`: syncs the local log once the requested index is applied.
     pub async fn handle_sync_request(self: Rc<Self>, request: Bytes) -> Bytes {
-        let index = request
-            .get(1..)
-            .and_then(|mut rest| rest.try_get_u64_le().ok());
+        let index = request.get(1..).and_then(|mut rest| rest.read_u64());
         let Some(index) = index else {
             return rpc::error("truncated request");
         };
@@ -360,11 +359,11 @@ impl AckWaiters {
     pub async fn handle_progress_query(self: Rc<Self>, mut request: Bytes) -> Bytes {
         let mut decode = || -> Option<(u64, Vec<AckTarget>)> {
             request.advance(1);
-            let hold_ms = request.try_get_u16_le().ok()?;
+            let hold_ms = request.read_u16()?;
             let mut targets = Vec::new();
             while request.has_remaining() && targets.len() < ACK_REQUEST_ENTRIES_MAX {
-                let index = request.try_get_u64_le().ok()?;
-                let required = match request.try_get_u8().ok()? {
+                let index = request.read_u64()?;
+                let required = match request.read_u8()? {
                     u8::MAX => AckRequirement::AllVoters,
                     count => AckRequirement::Followers(count),
                 };
@@ -416,11 +415,11 @@ impl ReplicationProgress {
     }
 
     fn decode(mut response: &[u8]) -> Option<ReplicationProgress> {
-        let synced_index = response.try_get_u64_le().ok()?;
+        let synced_index = response.read_u64()?;
         let mut followers = Vec::new();
         while !response.is_empty() {
-            let flags = response.try_get_u8().ok()?;
-            let matched = response.try_get_u64_le().ok()?;
+            let flags = response.read_u8()?;
+            let matched = response.read_u64()?;
             followers.push((flags & 1 != 0, (flags & 2 != 0).then_some(matched)));
         }
         Some(ReplicationProgress {

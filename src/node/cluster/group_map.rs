@@ -37,10 +37,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
 use crate::base::clock;
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, SPLIT_WAIT_MS};
+use crate::base::payload::Payload;
 use crate::base::slot::SlotRange;
 use crate::base::slot_owners::SlotOwners;
 use crate::base::slot_set::SlotSet;
@@ -428,8 +429,7 @@ fn put_text(text: &str, out: &mut Vec<u8>) {
 }
 
 fn read_text<'b>(rest: &mut &'b [u8]) -> Option<&'b str> {
-    let length = rest.try_get_u32_le().ok()? as usize;
-    str::from_utf8(rest.split_off(..length)?).ok()
+    str::from_utf8(rest.read_field()?).ok()
 }
 
 pub fn encode(groups: &[GroupView], owners: &SlotOwners) -> Vec<u8> {
@@ -486,7 +486,7 @@ pub fn encode(groups: &[GroupView], owners: &SlotOwners) -> Vec<u8> {
 }
 
 fn decode(mut rest: &[u8]) -> Option<(Vec<GroupView>, SlotOwners)> {
-    let has_moves = match rest.try_get_u8().ok()? {
+    let has_moves = match rest.read_u8()? {
         FORMAT_VERSION => false,
         FORMAT_VERSION_WITH_MOVES => true,
         _ => return None,
@@ -495,13 +495,10 @@ fn decode(mut rest: &[u8]) -> Option<(Vec<GroupView>, SlotOwners)> {
     let mut groups = Vec::new();
     while !rest.is_empty() {
         let home_range = SlotRange {
-            start: rest
-                .try_get_u16_le()
-                .ok()
-                .filter(|id| SlotRange::ALL.contains(*id))?,
-            end: rest.try_get_u16_le().ok()?,
+            start: rest.read_u16().filter(|id| SlotRange::ALL.contains(*id))?,
+            end: rest.read_u16()?,
         };
-        let mut read_u64 = || rest.try_get_u64_le().ok();
+        let mut read_u64 = || rest.read_u64();
         let term = read_u64().filter(|term| epoch_of(*term) <= EPOCH_MAX)?;
         let mut group = GroupView {
             home_range,
@@ -515,7 +512,7 @@ fn decode(mut rest: &[u8]) -> Option<(Vec<GroupView>, SlotOwners)> {
             age_ms: Some(read_u64()?).filter(|age_ms| *age_ms < u64::MAX / 2),
             ..GroupView::default()
         };
-        for _ in 0..rest.try_get_u16_le().ok()? {
+        for _ in 0..rest.read_u16()? {
             group.members.push(decode_member(&mut rest)?);
         }
         if has_moves
@@ -530,10 +527,10 @@ fn decode(mut rest: &[u8]) -> Option<(Vec<GroupView>, SlotOwners)> {
 }
 
 fn decode_member(rest: &mut &[u8]) -> Option<MemberView> {
-    let (id, flags) = (rest.try_get_u64_le().ok()?, rest.try_get_u8().ok()?);
-    let matched_index = Some(rest.try_get_u64_le().ok()?).filter(|index| *index > 0);
+    let (id, flags) = (rest.read_u64()?, rest.read_u8()?);
+    let matched_index = Some(rest.read_u64()?).filter(|index| *index > 0);
     let mut read_str = || {
-        let length = rest.try_get_u16_le().ok()?.into();
+        let length = rest.read_u16()?.into();
         str::from_utf8(rest.split_off(..length)?).ok()
     };
     Some(MemberView {

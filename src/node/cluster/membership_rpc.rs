@@ -21,9 +21,10 @@
 
 use std::rc::Rc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::address::NodeAddress;
+use crate::base::payload::Payload;
 use crate::raft::{Member, PeerCall};
 use crate::storage::log::Position;
 
@@ -58,11 +59,11 @@ impl HelloResponse {
 pub fn decode_hello(response: &[u8]) -> Option<HelloResponse> {
     let mut response = rpc::parse_ok(response)?;
     Some(HelloResponse {
-        node_id: response.try_get_u64_le().ok()?,
-        is_member: response.try_get_u8().ok()? != 0,
-        cluster_id: response.try_get_u64_le().ok()?,
-        supported_version: response.try_get_u16_le().ok()?,
-        is_witness: response.try_get_u8().ok()? != 0,
+        node_id: response.read_u64()?,
+        is_member: response.read_bool()?,
+        cluster_id: response.read_u64()?,
+        supported_version: response.read_u16()?,
+        is_witness: response.read_bool()?,
         zone: String::from_utf8(response.to_vec()).ok()?,
     })
 }
@@ -127,12 +128,13 @@ pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) ->
 
 /// Returns the joining node, whether it started without data, and its options.
 pub(super) fn decode_join_request(request: &[u8]) -> Option<(Member, bool, JoinOptions)> {
-    let (id, rest) = request.get(1..)?.split_first_chunk::<8>()?;
+    let mut rest = request.get(1..)?;
+    let id = rest.read_u64()?;
     let ([flags, length], rest) = rest.split_first_chunk::<2>()?;
     let (zone, address) = rest.split_at_checked(usize::from(*length))?;
     let address: NodeAddress = std::str::from_utf8(address).ok()?.parse().ok()?;
     let node = Member {
-        id: u64::from_le_bytes(*id),
+        id,
         address: address.to_string(),
         zone: String::from_utf8(zone.to_vec()).ok()?,
         is_witness: flags & FLAG_WITNESS != 0,
@@ -186,8 +188,7 @@ impl Cluster {
     }
 
     pub async fn handle_promise(self: Rc<Self>, request: Bytes) -> Bytes {
-        let candidate_id = request.get(1..9).and_then(|id| id.try_into().ok());
-        match candidate_id.map(u64::from_le_bytes) {
+        match request.get(1..).and_then(|mut rest| rest.read_u64()) {
             Some(candidate_id) => self.handle_promise_request(candidate_id).await,
             None => rpc::error("truncated request"),
         }

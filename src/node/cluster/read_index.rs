@@ -7,10 +7,11 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::clock;
 use crate::base::error::Unavailable;
+use crate::base::payload::Payload;
 use crate::catalog::version;
 use crate::node::order::read_index::ReadIndex;
 use crate::node::order::renewals::SlotFilter;
@@ -71,8 +72,8 @@ impl Rpc {
         let sent = Instant::now();
         let response = self.transport.call(&leader, request.freeze()).await.ok()?;
         let mut response = parse_ok(&response)?;
-        let index = response.try_get_u64_le().ok()?;
-        let leader_ms = response.try_get_u64_le().ok();
+        let index = response.read_u64()?;
+        let leader_ms = response.read_u64();
         // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
         if let Some(leader_ms) = leader_ms
             && self.group.status().term == raft_status.term
@@ -146,10 +147,9 @@ impl Rpc {
     }
 }
 
-fn decode_vote(bytes: &[u8]) -> Option<CurrentVote> {
-    let (term, leader) = bytes.split_first_chunk::<8>()?;
+fn decode_vote(mut bytes: &[u8]) -> Option<CurrentVote> {
     Some(CurrentVote {
-        term: u64::from_le_bytes(*term),
-        leader: u64::from_le_bytes(*leader.first_chunk()?),
+        term: bytes.read_u64()?,
+        leader: bytes.read_u64()?,
     })
 }

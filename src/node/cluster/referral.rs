@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::limits::{REFERRAL_TIMEOUT_MS, SENTINEL_LEADER_WAIT_MS};
+use crate::base::payload::Payload;
 use crate::net::tls;
 use crate::raft::response::unsupported;
 use crate::raft::{Member, PeerCall};
@@ -168,10 +169,10 @@ impl Cluster {
         let response = self.ask(&address, PeerCall::HandoffOffer).await?;
         let mut offer = rpc::parse_ok(&response)?;
         let ports = ClientPorts {
-            plain: offer.try_get_u16_le().ok()?,
-            tls: offer.try_get_u16_le().ok()?,
+            plain: offer.read_u16()?,
+            tls: offer.read_u16()?,
         };
-        let has_quorum = offer.try_get_u8().ok()? != 0;
+        let has_quorum = offer.read_bool()?;
         Some(HandoffTarget {
             host: address.host,
             ports,

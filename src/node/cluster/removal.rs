@@ -9,8 +9,9 @@
 use std::rc::Weak;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::base::payload::Payload;
 use crate::raft::{PeerCall, Role};
 use crate::rt;
 
@@ -128,7 +129,7 @@ impl Cluster {
 
     pub fn handle_is_member(&self, request: &[u8]) -> Bytes {
         let mut numbers = request.get(1..).unwrap_or_default();
-        let (Ok(node), Ok(cluster)) = (numbers.try_get_u64_le(), numbers.try_get_u64_le()) else {
+        let (Some(node), Some(cluster)) = (numbers.read_u64(), numbers.read_u64()) else {
             return rpc::error("cannot parse the membership query");
         };
         let (group, local) = (&self.rpc.group, self.cluster_id.get());

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
+use crate::base::payload::Payload;
 use crate::raft::PeerCall;
 use crate::rt::net;
 
@@ -48,11 +49,11 @@ impl Cluster {
     }
 
     /// Handles [`PeerCall::IsRival`].
-    pub fn handle_is_rival(&self, request: &[u8]) -> Bytes {
-        let Some((id, [is_serving, text @ ..])) = request.split_first_chunk() else {
+    pub fn handle_is_rival(&self, mut request: &[u8]) -> Bytes {
+        let (Some(id), [is_serving, text @ ..]) = (request.read_u64(), request) else {
             return rpc::error("truncated request");
         };
-        let (id, text) = (u64::from_le_bytes(*id), String::from_utf8_lossy(text));
+        let text = String::from_utf8_lossy(text);
         let (caller, named_by_caller) = text.split_once(' ').unwrap_or((&text, ""));
         let named = Vec::from_iter(self.named_addresses().iter().map(ToString::to_string));
         let shares_settings = self.was_recovered()

@@ -43,6 +43,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::SCRIPT_KILL_TIMEOUT_MS;
+use crate::base::payload::Payload;
 use crate::catalog::version;
 use crate::command::lua;
 use crate::features::eventual::PeerSync;
@@ -218,7 +219,7 @@ impl Rpc {
         let sent = Instant::now();
         let decode = |status, mut rest: Bytes| match status {
             OK => {
-                if let Ok(at_leader) = rest.try_get_u64_le().map(Duration::from_micros) {
+                if let Some(at_leader) = rest.read_u64().map(Duration::from_micros) {
                     self.sequencer.record_call_time(sent.elapsed(), at_leader);
                 }
                 Some(Outcome::Done(ForwardCallResult::Applied))
@@ -301,7 +302,7 @@ impl Rpc {
         };
         match self.transport.call_with_encoder(&leader, encode).await {
             Ok(mut response) => {
-                let status = response.try_get_u8().ok();
+                let status = response.read_u8();
                 status
                     .and_then(|status| decode(status, response))
                     .unwrap_or(Outcome::Unknown)
@@ -359,8 +360,7 @@ impl Rpc {
         mut request: Bytes,
     ) -> LocalBoxFuture<'static, Bytes> {
         request.advance(1);
-        let (Ok(call_id), Ok(previous)) = (request.try_get_u64_le(), request.try_get_u64_le())
-        else {
+        let (Some(call_id), Some(previous)) = (request.read_u64(), request.read_u64()) else {
             return ready_response(error("truncated request"));
         };
         let previous = (previous != 0).then_some(previous);
@@ -389,7 +389,7 @@ impl Rpc {
         mut request: Bytes,
         sequence: Option<CallSequence>,
     ) -> LocalBoxFuture<'static, Bytes> {
-        let (Ok(term), Ok(flags)) = (request.try_get_u64_le(), request.try_get_u8()) else {
+        let (Some(term), Some(flags)) = (request.read_u64(), request.read_u8()) else {
             return ready_response(error("truncated request"));
         };
         let (sync, all) = (flags & FLAG_SYNC != 0, flags & FLAG_ALL_VOTERS != 0);

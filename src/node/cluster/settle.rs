@@ -16,7 +16,7 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 use futures::future::{Either, pending, select, select_all};
 
 use crate::base::address::NodeAddress;
@@ -24,6 +24,7 @@ use crate::base::clock;
 use crate::base::limits::{
     BATCH_TIMEOUT_MS, NO_QUORUM_MS_MIN, SETTLE_AFTER_MS, SETTLE_POLL_MS_MAX, SETTLE_POLL_MS_MIN,
 };
+use crate::base::payload::Payload;
 use crate::command::lua;
 use crate::node::order::call_id::CallId;
 use crate::node::order::outcomes::CallOutcome;
@@ -159,10 +160,7 @@ impl Rpc {
     /// Handles a `CallOutcome` request.
     pub fn handle_outcome_query(&self, mut request: &[u8]) -> Bytes {
         let mut decode = || {
-            let nodes = (
-                request.try_get_u64_le().ok()?,
-                request.try_get_u64_le().ok()?,
-            );
+            let nodes = (request.read_u64()?, request.read_u64()?);
             Some((nodes, CallId::decode(&mut request)?))
         };
         let Some(((node, leader), id)) = decode() else {

@@ -8,9 +8,10 @@
 //! | u16 | [`GossipCaller::claimed_group`], or `u16::MAX` for `None` |
 //! | remaining bytes | the sender's address |
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{BufMut, BytesMut};
 
 use crate::base::address::NodeAddress;
+use crate::base::payload::Payload;
 use crate::raft::PeerCall;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,9 +38,9 @@ impl GossipCaller {
             .strip_prefix(&[PeerCall::GroupReports as u8])?
             .get(9..)?;
         Some(GossipCaller {
-            group: rest.try_get_u16_le().ok()?,
-            epoch: rest.try_get_u32_le().ok()?,
-            claimed_group: Some(rest.try_get_u16_le().ok()?).filter(|id| *id != u16::MAX),
+            group: rest.read_u16()?,
+            epoch: rest.read_u32()?,
+            claimed_group: Some(rest.read_u16()?).filter(|id| *id != u16::MAX),
             address: str::from_utf8(rest).ok()?.parse().ok()?,
         })
     }

@@ -10,6 +10,7 @@ use futures::future::{LocalBoxFuture, join_all};
 
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS};
+use crate::base::payload::Payload;
 use crate::base::slot::Placement;
 use crate::command::group_split::CATALOG_REVISION_ID;
 use crate::command::mutation;
@@ -403,9 +404,8 @@ fn decode_response(mut response: Bytes) -> Option<(Outcome<RemoteReplies>, Bytes
     if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));
     }
-    let status = response.try_get_u8().ok()?;
-    let revision = response.try_get_u64_le().ok()?;
-    let length = response.try_get_u32_le().ok()? as usize;
-    let reports = (length <= response.len()).then(|| response.split_to(length))?;
+    let status = response.read_u8()?;
+    let revision = response.read_u64()?;
+    let reports = response.read_field()?;
     Some((Outcome::decode(status, response)?, reports, revision))
 }

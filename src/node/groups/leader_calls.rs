@@ -7,53 +7,117 @@
 use super::gossip::Gossip;
 use super::local_node::LocalNode;
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, MOVE_CALL_TIMEOUT_MS, MOVE_COMMAND_TIMEOUT_MS};
+use crate::base::payload::Payload;
+use crate::base::retry::Deadline;
+use crate::base::slot_set::SlotSet;
+use crate::catalog::AttemptId;
+use crate::command::move_step::{MoveStep, next, words};
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID};
 use crate::command::mutation;
 use crate::net::resp::owned::Reply;
 use crate::net::resp::{self};
 use crate::node::cluster::rpc;
-use crate::node::groups::local_node::retryable_error;
-use crate::raft::{CallError, MembershipChangeError, PeerCall};
+use crate::node::groups::move_error::{MoveError, MoveResult, temporary};
+use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::{LocalBoxFuture, ready};
 use std::fmt::Display;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The delay before a failed request is sent again.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The id of a request that needs the leader's own knowledge. Its first argument says what is asked.
+/// The id of a [`LeaderRequest`]. Its first argument says what is asked.
 pub const LEADER_REQUEST_ID: u16 = 0;
+
+/// A request that needs the leader's own knowledge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LeaderRequest {
+    /// Asks for the group's last moves and its running one.
+    Reports,
+    /// Asks for the bytes that the group can add.
+    Room,
+    /// Asks for the bytes in `slots`, or for those of all the group's data if they are well below `free`.
+    Weigh { slots: SlotSet, free: u64 },
+    /// Asks for the bytes in each slot.
+    Sizes,
+    /// Asks for the reply to a transaction's part that the leader has run without the coordinator.
+    Resolved(AttemptId),
+    /// Makes the group refuse imports.
+    Close,
+    /// Logs [`MoveStep::Begin`] or [`MoveStep::Import`], or fails with the objection to it.
+    Start(MoveStep),
+}
+
+impl LeaderRequest {
+    pub fn parse(words: &[&[u8]]) -> Option<LeaderRequest> {
+        let (name, rest) = words.split_first()?;
+        let rest = &mut rest.iter().copied();
+        Some(match *name {
+            b"reports" => LeaderRequest::Reports,
+            b"room" => LeaderRequest::Room,
+            b"weigh" => LeaderRequest::Weigh {
+                slots: next(rest)?,
+                free: next(rest)?,
+            },
+            b"sizes" => LeaderRequest::Sizes,
+            b"resolved" => LeaderRequest::Resolved(u128::to_le_bytes(next(rest)?)),
+            b"close" => LeaderRequest::Close,
+            b"begin" | b"import" => LeaderRequest::Start(MoveStep::parse(words)?),
+            _ => return None,
+        })
+    }
+}
 
 pub struct Request {
     id: u16,
     arguments: Vec<Vec<u8>>,
+    timeout_ms: u64,
+}
+
+impl From<MoveStep> for Request {
+    fn from(step: MoveStep) -> Request {
+        Request::new(MOVE_STEP_ID, step.to_words())
+    }
+}
+
+impl From<LeaderRequest> for Request {
+    fn from(request: LeaderRequest) -> Request {
+        let timeout_ms = match request {
+            LeaderRequest::Weigh { .. } | LeaderRequest::Sizes => MOVE_COMMAND_TIMEOUT_MS,
+            _ => MOVE_CALL_TIMEOUT_MS,
+        };
+        let arguments = match request {
+            LeaderRequest::Reports => words("reports", &[]),
+            LeaderRequest::Room => words("room", &[]),
+            LeaderRequest::Weigh { slots, free } => words("weigh", &[&slots, &free]),
+            LeaderRequest::Sizes => words("sizes", &[]),
+            LeaderRequest::Resolved(id) => words("resolved", &[&u128::from_le_bytes(id)]),
+            LeaderRequest::Close => words("close", &[]),
+            LeaderRequest::Start(step) => step.to_words(),
+        };
+        Request {
+            id: LEADER_REQUEST_ID,
+            arguments,
+            timeout_ms,
+        }
+    }
 }
 
 impl Request {
+    /// A request to run the internal command `id`.
     pub fn new(id: u16, arguments: Vec<Vec<u8>>) -> Request {
-        Request { id, arguments }
-    }
-
-    fn with_words(id: u16, first: &str, rest: &[&dyn Display]) -> Request {
-        let rest = rest.iter().map(|word| word.to_string().into_bytes());
-        Request::new(id, [first.into()].into_iter().chain(rest).collect())
-    }
-
-    /// A step of `__move`.
-    pub fn step(step: &str, arguments: &[&dyn Display]) -> Request {
-        Request::with_words(MOVE_STEP_ID, step, arguments)
+        Request {
+            id,
+            arguments,
+            timeout_ms: MOVE_CALL_TIMEOUT_MS,
+        }
     }
 
     pub fn state() -> Request {
         Request::new(MOVE_STATE_ID, Vec::new())
-    }
-
-    /// A request that needs the leader's own knowledge; `moves/calls.rs` lists them.
-    pub fn to_leader(what: &str, arguments: &[&dyn Display]) -> Request {
-        Request::with_words(LEADER_REQUEST_ID, what, arguments)
     }
 
     pub fn arguments(&self) -> Vec<&[u8]> {
@@ -62,17 +126,6 @@ impl Request {
 
     pub fn bytes(&self) -> usize {
         self.arguments.iter().map(Vec::len).sum()
-    }
-}
-
-/// Makes the error of an internal command final if the command itself has failed.
-pub fn classify(error: MembershipChangeError) -> MembershipChangeError {
-    match error {
-        MembershipChangeError::Timeout(text) => match text.strip_prefix("ERR ") {
-            Some(reason) => MembershipChangeError::Invalid(reason.into()),
-            None => MembershipChangeError::Timeout(text.trim_start_matches("TRYAGAIN ").into()),
-        },
-        other => other,
     }
 }
 
@@ -95,9 +148,9 @@ impl LeaderCalls {
         self: &Rc<Self>,
         group: u16,
         request: &Request,
-    ) -> LocalBoxFuture<'static, Result<Reply, MembershipChangeError>> {
+    ) -> LocalBoxFuture<'static, MoveResult<Reply>> {
         let calls = self.clone();
-        let no_leader = move || retryable_error(format!("group {group} has no reachable leader"));
+        let no_leader = move || temporary(format!("group {group} has no reachable leader"));
         let Some((leader, address)) = self.node.leader_of(group) else {
             return Box::pin(ready(no_leader()));
         };
@@ -114,7 +167,7 @@ impl LeaderCalls {
         });
         Box::pin(async move {
             match calls.decode_move_response(call.await) {
-                Some(Reply::Error(text)) => Err(classify(MembershipChangeError::Timeout(text))),
+                Some(Reply::Error(text)) => Err(MoveError::from_text(&text)),
                 Some(reply) => Ok(reply),
                 None => {
                     calls.node.map_mut().invalidate_leader(group, leader);
@@ -127,8 +180,7 @@ impl LeaderCalls {
     fn decode_move_response(self: &Rc<Self>, response: Result<Bytes, CallError>) -> Option<Reply> {
         let response = response.ok()?;
         let mut body = rpc::parse_ok(&response)?;
-        let length = body.try_get_u32_le().ok()? as usize;
-        let reports = body.split_off(..length)?;
+        let reports = body.read_field()?;
         if !reports.is_empty() {
             self.gossip.merge_reports(reports);
         }
@@ -143,46 +195,31 @@ impl LeaderCalls {
     }
 
     /// Sends `request` once, and waits for the reply.
-    pub async fn call_leader(
-        self: &Rc<Self>,
-        group: u16,
-        request: &Request,
-    ) -> Result<Reply, MembershipChangeError> {
+    pub async fn call_leader(self: &Rc<Self>, group: u16, request: &Request) -> MoveResult<Reply> {
         self.find_leader(group).await;
         let leader = self.node.leader_of(group).map(|(id, _)| id);
-        let may_weigh = request.id == LEADER_REQUEST_ID
-            && matches!(&request.arguments[0][..], b"weigh" | b"sizes");
-        let deadline = Instant::now()
-            + Duration::from_millis(if may_weigh {
-                MOVE_COMMAND_TIMEOUT_MS
-            } else {
-                MOVE_CALL_TIMEOUT_MS
-            });
+        let deadline = Deadline::in_ms(request.timeout_ms);
         let mut response = self.send_to_leader(group, request);
         loop {
             if let Some(reply) = net::with_timeout(5 * RETRY_INTERVAL, &mut response).await {
                 return reply;
             }
-            if Instant::now() > deadline
+            if deadline.has_passed()
                 || self.node.has_stopped()
                 || self.node.leader_of(group).map(|(id, _)| id) != leader
             {
-                return retryable_error(format!("group {group} does not respond"));
+                return temporary(format!("group {group} does not respond"));
             }
         }
     }
 
     /// Like [`LeaderCalls::call_leader`], but outlasts an election. The request must be idempotent.
-    pub async fn call_group(
-        self: &Rc<Self>,
-        group: u16,
-        request: &Request,
-    ) -> Result<Reply, MembershipChangeError> {
-        let deadline = Instant::now() + Duration::from_millis(GROUP_DOWN_AFTER_MS);
+    pub async fn call_group(self: &Rc<Self>, group: u16, request: &Request) -> MoveResult<Reply> {
+        let deadline = Deadline::in_ms(GROUP_DOWN_AFTER_MS);
         loop {
             match self.call_leader(group, request).await {
-                Err(MembershipChangeError::Timeout(_))
-                    if Instant::now() < deadline && !self.node.has_stopped() =>
+                Err(MoveError::Temporary(_))
+                    if !deadline.has_passed() && !self.node.has_stopped() =>
                 {
                     rt::sleep(RETRY_INTERVAL).await;
                 }

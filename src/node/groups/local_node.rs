@@ -4,10 +4,12 @@
 use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
+use crate::base::retry::Deadline;
 use crate::catalog::{Catalog, SplitAttempt};
 use crate::command::{by_id, mutation};
 use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
+use crate::net::resp::{Error, Failure};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
@@ -22,7 +24,7 @@ use std::cell::{Ref, RefMut};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::usage::PartitioningStats;
 
@@ -142,9 +144,9 @@ impl LocalNode {
 
     /// Waits up to `timeout_ms` for `is_done`. Returns false on a timeout or if the node stops.
     pub async fn wait_until(&self, timeout_ms: u64, is_done: impl Fn() -> bool) -> bool {
-        let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+        let deadline = Deadline::in_ms(timeout_ms);
         while !is_done() {
-            if Instant::now() > deadline || self.has_stopped() {
+            if deadline.has_passed() || self.has_stopped() {
                 return false;
             }
             rt::sleep(CONDITION_POLL_INTERVAL).await;
@@ -171,7 +173,7 @@ impl LocalNode {
         &self,
         id: u16,
         arguments: &[&[u8]],
-    ) -> Result<Reply, MembershipChangeError> {
+    ) -> Result<Reply, Failure> {
         self.await_internal_command(self.submit_internal_command(id, arguments))
             .await
     }
@@ -195,7 +197,7 @@ impl LocalNode {
     pub async fn await_internal_command(
         &self,
         submitted: SubmittedCommand,
-    ) -> Result<Reply, MembershipChangeError> {
+    ) -> Result<Reply, Failure> {
         let response = self
             .unless_stopped(submitted.ok_or(Unavailable::NoLeader)?)
             .await;
@@ -207,7 +209,7 @@ impl LocalNode {
         let mut reply = replies.into_iter().next().ok_or(Unavailable::NoLeader)?;
         decode_reply(&mut reply, &[]);
         match crate::net::resp::parse(&crate::net::resp::into_result(reply)?) {
-            Some(Reply::Error(reason)) => Err(MembershipChangeError::Timeout(reason)),
+            Some(Reply::Error(reason)) => Err(Error::new(reason).into()),
             Some(reply) => Ok(reply),
             None => Err(Unavailable::NoLeader.into()),
         }

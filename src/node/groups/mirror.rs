@@ -8,7 +8,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
 use super::gossip::Gossip;
@@ -17,6 +17,7 @@ use super::local_node::LocalNode;
 use super::local_node::ok_response;
 use super::task_lock::TaskLock;
 use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
+use crate::base::payload::Payload;
 use crate::catalog::{CatalogChange, version};
 use crate::command::group_split;
 use crate::command::handover::BUMP_REVISION_ID;
@@ -98,7 +99,7 @@ impl CatalogMirror {
 
     /// Fetches the shared catalog until this group has the revision in `body`, and then responds.
     pub async fn serve_mirror_catalog(self: Rc<Self>, mut body: Bytes) -> Bytes {
-        let Ok(revision) = body.try_get_u64_le() else {
+        let Some(revision) = body.read_u64() else {
             return rpc::error("truncated request");
         };
         while self.node.catalog().revision() < revision {

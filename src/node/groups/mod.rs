@@ -66,6 +66,7 @@ mod gossip;
 mod leader_calls;
 mod local_node;
 mod mirror;
+mod move_error;
 pub mod moves;
 mod parts;
 mod serve;

@@ -14,7 +14,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
 use super::gossip::Gossip;
@@ -24,6 +24,7 @@ use super::mirror::CatalogMirror;
 use super::transactions::Locks;
 use crate::base::error::Unavailable;
 use crate::base::limits::WAIT_LONG_POLL_MS;
+use crate::base::payload::Payload;
 use crate::command::cross_group::{MISROUTED_REPLY, carries_part};
 use crate::command::{
     EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation, transaction_args,
@@ -142,18 +143,16 @@ impl ForwardedCommandServer {
     /// Serves `WAIT` or `WAITAOF` for a write that another node has forwarded.
     pub async fn serve_replica_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut decode = || {
-            body.try_get_u16_le()
-                .ok()
-                .filter(|id| *id == self.node.group().id())?;
+            body.read_u16().filter(|id| *id == self.node.group().id())?;
             let wait = ReplicaWait {
-                index: body.try_get_u64_le().ok()?,
-                replicas: body.try_get_u8().ok()?,
-                on_disk: body.try_get_u8().ok()? != 0,
+                index: body.read_u64()?,
+                replicas: body.read_u8()?,
+                on_disk: body.read_bool()?,
                 deadline_ms: 0,
                 ack_count: 0,
                 started_on_primary: true,
             };
-            Some((wait, u64::from(body.try_get_u16_le().ok()?)))
+            Some((wait, u64::from(body.read_u16()?)))
         };
         let Some((wait, timeout_ms)) = decode() else {
             return rpc::error("this node is not of that group");

@@ -15,6 +15,7 @@
 
 use bytes::{Buf, BufMut};
 
+use crate::base::payload::Payload;
 use crate::command::mutation;
 
 const MARKER_COMMAND_ID: u16 = u16::MAX;
@@ -93,10 +94,7 @@ impl<'a> CallMarker<'a> {
     pub fn decode(commands: &'a [u8]) -> Option<(CallMarker<'a>, usize)> {
         let header = mutation::parse_header(commands).filter(|one| one.id == MARKER_COMMAND_ID)?;
         let mut rest = &commands[mutation::HEADER_BYTES..header.length];
-        let mut argument = || {
-            let length = rest.try_get_u32_le().ok()?;
-            rest.split_off(..length as usize)
-        };
+        let mut argument = || rest.read_field();
         let marker = CallMarker {
             id: CallId::decode(&mut argument()?)?,
             request_flags: *argument()?.first()?,

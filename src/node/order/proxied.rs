@@ -18,6 +18,7 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
+use crate::base::payload::Payload;
 use crate::command::{by_id, durability_floor, mutation};
 use crate::net::resp::{Protocol, encode_unavailable};
 use crate::shard::{BatchOrigin, Caller, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS};
@@ -358,17 +359,13 @@ fn decode_submission(
     client: u64,
     minimum: Durability,
 ) -> Option<Submission> {
-    let mut flags = request.try_get_u8().ok()?;
-    let count = request.try_get_u32_le().ok()? as usize;
+    let mut flags = request.read_u8()?;
+    let count = request.read_u32()? as usize;
     if count == 0 || count > request.len() {
         return None;
     }
     let commands = request.split_to(count);
-    let length = request.try_get_u32_le().ok()? as usize;
-    if length > request.len() {
-        return None;
-    }
-    let writes = request.split_to(length);
+    let writes = request.read_field()?;
     let reads = request;
     let (mut next, mut callers) = ([&writes[..], &reads[..]], Vec::with_capacity(count));
     let (mut spans, mut logged_flags, mut logged_reads) = (Vec::new(), Vec::new(), Vec::new());

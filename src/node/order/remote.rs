@@ -27,6 +27,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
+use crate::base::payload::Payload;
 use crate::command::{custom, mutation};
 use crate::net::resp::{Failure, Protocol, encode_unavailable, is_tagged};
 use crate::raft::CallError;
@@ -156,10 +157,10 @@ impl<'a> RemoteRequest<'a> {
 
 /// The commands of an encoded request, in the order of their replies. Returns `None` if its header is truncated.
 pub fn commands_of_request(mut request: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
-    request.try_get_u8().ok()?;
-    let count = request.try_get_u32_le().ok()?;
+    request.read_u8()?;
+    let count = request.read_u32()?;
     let flags = request.split_off(..count as usize)?;
-    let length = request.try_get_u32_le().ok()? as usize;
+    let length = request.read_u32()? as usize;
     let (mut writes, mut reads) = request.split_at_checked(length)?;
     Some(flags.iter().map_while(move |flags| {
         let section = if flags & COMMAND_FLAG_READ == 0 {
@@ -178,12 +179,11 @@ pub fn rewrite_request(
     cleared_flags: u8,
     mut rewrite: impl FnMut(&[u8], &mut Vec<u8>),
 ) -> Option<Bytes> {
-    let mut out = vec![request.try_get_u8().ok()? & !cleared_flags];
-    let count = request.try_get_u32_le().ok()?;
+    let mut out = vec![request.read_u8()? & !cleared_flags];
+    let count = request.read_u32()?;
     out.put_u32_le(count);
     out.put_slice(request.split_off(..count as usize)?);
-    let length = request.try_get_u32_le().ok()? as usize;
-    let mut writes = request.split_off(..length)?;
+    let mut writes = request.read_field()?;
     out.put_u32_le(0);
     let start = out.len();
     while !writes.is_empty() {
@@ -248,14 +248,10 @@ fn tag_error_of_earlier_release(reply: &mut Bytes, command: &[u8]) {
 
 /// Decodes a response into its log index and replies. Returns `None` if it is truncated.
 pub fn decode_replies(mut response: Bytes) -> Option<RemoteReplies> {
-    let index = response.try_get_u64_le().ok()?;
+    let index = response.read_u64()?;
     let mut replies = Vec::new();
     while response.has_remaining() {
-        let length = response.try_get_u32_le().ok()? as usize;
-        if length > response.len() {
-            return None;
-        }
-        replies.push(response.split_to(length));
+        replies.push(response.read_field()?);
     }
     Some(RemoteReplies { index, replies })
 }

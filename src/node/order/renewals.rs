@@ -7,8 +7,9 @@
 
 use std::cell::OnceCell;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 
+use crate::base::payload::Payload;
 use crate::base::slot::{SLOTS, slot_of};
 use crate::command::mutation::{self, MutationHeader};
 use crate::command::{
@@ -96,9 +97,9 @@ impl SlotFilter {
 
     /// `None` if `bytes` is truncated.
     pub fn decode(mut bytes: &[u8]) -> Option<SlotFilter> {
-        let (bitmap, mut filter) = (bytes.try_get_u64_le().ok()?, SlotFilter::EMPTY);
+        let (bitmap, mut filter) = (bytes.read_u64()?, SlotFilter::EMPTY);
         for index in (0..FILTER_WORDS).filter(|index| bitmap >> index & 1 != 0) {
-            filter.0[index] = bytes.try_get_u64_le().ok()?;
+            filter.0[index] = bytes.read_u64()?;
         }
         Some(filter)
     }

@@ -54,6 +54,16 @@ impl From<MembershipChangeError> for Failure {
     }
 }
 
+/// For a change that needs an internal command. If that fails, the state has changed since the change was checked.
+impl From<Failure> for MembershipChangeError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Command(error) => MembershipChangeError::Timeout(error.0.into_owned()),
+            Failure::Unavailable(reason) => reason.into(),
+        }
+    }
+}
+
 impl From<Unavailable> for MembershipChangeError {
     fn from(reason: Unavailable) -> Self {
         MembershipChangeError::Unavailable(reason)

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::clock;
@@ -13,6 +13,7 @@ use crate::base::limits::{
     EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS, EVENTUAL_ANTI_ENTROPY_MS, EVENTUAL_ANTI_ENTROPY_PAUSE_MS,
     EVENTUAL_ANTI_ENTROPY_RETRY_MS, EVENTUAL_ANTI_ENTROPY_STEP_KEYS, EVENTUAL_RPC_BYTES_SOFT,
 };
+use crate::base::payload::Payload;
 use crate::data::keyspace::ScanOrderRange;
 use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
 use crate::rt;
@@ -212,9 +213,9 @@ impl PeerSync {
     /// Serves `COMPARE_REQUEST`: responds with this node's key summaries for the requested slice, if their digest
     /// differs from the peer's.
     pub(super) async fn serve_compare(&self, mut request: Bytes) -> Option<Vec<u8>> {
-        let slice = ScanOrderRange::from_u64(request.try_get_u64_le().ok()?)?;
-        let since = Stamp(request.try_get_u64_le().ok()?);
-        let theirs = request.try_get_u64_le().ok()?;
+        let slice = ScanOrderRange::from_u64(request.read_u64()?)?;
+        let since = Stamp(request.read_u64()?);
+        let theirs = request.read_u64()?;
         let lists = self
             .query_cores(SyncRequest::ListSummaries(slice, since))
             .await?;
@@ -231,7 +232,7 @@ impl PeerSync {
 
     /// Serves `COMPARE_DONE_REQUEST`: records that a peer has completed a comparison with this node.
     pub(super) fn serve_compare_done(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
-        let elapsed_ms = u64::from_le_bytes(*took.first_chunk()?);
+        let elapsed_ms = (&took[..]).read_u64()?;
         if let Some(peer) = peer {
             let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
             peer.last_comparison_start_ms

@@ -11,6 +11,7 @@ use crate::base::limits::{
     EVENTUAL_HEARTBEAT_MS, EVENTUAL_PEER_QUEUE_BYTES_MAX, EVENTUAL_RPC_BYTES_SOFT,
     EVENTUAL_SKEW_WARN_MS,
 };
+use crate::base::payload::Payload;
 use crate::features::eventual::Stamp;
 
 use super::clocks::ClockOffset;
@@ -39,9 +40,9 @@ impl SyncHeader {
 
     /// Consumes a header from the front of `bytes`.
     pub fn decode(bytes: &mut Bytes) -> Option<SyncHeader> {
-        let (kind, now_ms) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
-        let purge_watermark = Stamp(bytes.try_get_u64_le().ok()?);
-        let flags = bytes.try_get_u8().ok()?;
+        let (kind, now_ms) = (bytes.read_u8()?, bytes.read_u64()?);
+        let purge_watermark = Stamp(bytes.read_u64()?);
+        let flags = bytes.read_u8()?;
         (purge_watermark < Stamp::INFINITY).then_some(SyncHeader {
             kind,
             now_ms,

@@ -9,10 +9,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::address::NodeAddress;
+use crate::base::payload::Payload;
 use crate::catalog::version;
 use crate::node::order::sequencer::Sequencer;
 use crate::raft::response::{OK, error, parse_ok};
@@ -51,16 +52,12 @@ impl DigestChecker {
         mut request: &[u8],
         is_from_leader: bool,
     ) -> Option<Vec<u8>> {
-        let has_flags = request.try_get_u8().ok()? == PeerCall::CompareDigests as u8;
-        let flags = if has_flags {
-            request.try_get_u8().ok()?
-        } else {
-            0
-        };
-        if request.try_get_u8().ok()? != DIGEST_VERSION {
+        let has_flags = request.read_u8()? == PeerCall::CompareDigests as u8;
+        let flags = if has_flags { request.read_u8()? } else { 0 };
+        if request.read_u8()? != DIGEST_VERSION {
             return None;
         }
-        let since = request.try_get_u64_le().ok()?;
+        let since = request.read_u64()?;
         let (mut state, mut response) = (self.state.borrow_mut(), vec![OK]);
         // A request without an index or an alarm only fetches samples.
         if is_from_leader && (has_flags || since > 0 || !request.is_empty()) {
@@ -90,7 +87,7 @@ pub(super) fn decode_response(
     response: &[u8],
 ) -> Option<(Option<Mark>, Vec<DigestSample>)> {
     let (mut rest, mut mark) = (parse_ok(response)?, None);
-    if call == PeerCall::CompareDigests && rest.try_get_u8().ok()? != 0 {
+    if call == PeerCall::CompareDigests && rest.read_bool()? {
         mark = Some(Mark::from_bytes(rest.split_off(..Mark::BYTES)?)?);
     }
     Some((mark, decode_samples(rest)?))

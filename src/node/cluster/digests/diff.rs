@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
@@ -16,6 +16,8 @@ use crate::base::address::NodeAddress;
 use crate::base::error::ErrorCode;
 use crate::base::error::Unavailable;
 use crate::base::limits::DIGEST_ENTRY_TIMEOUT_MS;
+use crate::base::payload::Payload;
+use crate::base::retry::Deadline;
 use crate::data::keyspace::{DigestRequest, KeyDigest, ScanOrderRange};
 use crate::net::resp::Failure;
 use crate::net::resp::{Error, Protocol, Reply, encode, translate};
@@ -73,7 +75,7 @@ impl DigestPeers {
     }
 
     pub(super) async fn handle_diff(self: Rc<Self>, request: Bytes) -> Bytes {
-        let Ok(keys_max) = (&request[1..]).try_get_u64_le() else {
+        let Some(keys_max) = (&request[1..]).read_u64() else {
             return error("truncated request");
         };
         if self.is_diff_running.replace(true) {
@@ -160,7 +162,8 @@ impl DigestPeers {
         slice: ScanOrderRange,
         peers: &[NodeAddress],
     ) -> Result<Differences, Failure> {
-        let (after, deadline) = (self.sequencer.position().index, Instant::now() + TIMEOUT);
+        let after = self.sequencer.position().index;
+        let deadline = Deadline::in_ms(TIMEOUT.as_millis() as u64);
         self.sequencer.request_digest(DigestRequest::EachKey(slice));
         let (index, checksum, own) = loop {
             let found = self.digests.listings.read(|listing| {
@@ -169,7 +172,7 @@ impl DigestPeers {
             });
             match found {
                 Some(found) => break found,
-                None if self.group.is_leader() && Instant::now() < deadline => {
+                None if self.group.is_leader() && !deadline.has_passed() => {
                     rt::sleep(POLL_INTERVAL).await
                 }
                 None => {
@@ -203,10 +206,11 @@ impl DigestPeers {
         index: u64,
         checksum: u64,
     ) -> Result<Option<Vec<KeyDigest>>, Failure> {
-        let (mut request, deadline) = (vec![PeerCall::KeyDigests as u8], Instant::now() + TIMEOUT);
+        let deadline = Deadline::in_ms(TIMEOUT.as_millis() as u64);
+        let mut request = vec![PeerCall::KeyDigests as u8];
         request.put_u64_le(index);
         request.put_u64_le(checksum);
-        while Instant::now() < deadline {
+        while !deadline.has_passed() {
             let response = net::with_timeout(
                 CALL_TIMEOUT,
                 self.transport.call(peer, request.clone().into()),
@@ -227,7 +231,7 @@ impl DigestPeers {
     }
 
     pub(super) fn handle_key_digests(&self, mut request: &[u8]) -> Bytes {
-        let (Ok(index), Ok(checksum)) = (request.try_get_u64_le(), request.try_get_u64_le()) else {
+        let (Some(index), Some(checksum)) = (request.read_u64(), request.read_u64()) else {
             return error("truncated request");
         };
         let response = self.digests.listings.read(|listing| {

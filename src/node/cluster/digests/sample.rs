@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
+use crate::base::payload::Payload;
 use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::{DIGEST_BYTES, Digest};
 
@@ -31,8 +32,8 @@ impl DigestSample {
 
     fn decode(mut bytes: &[u8]) -> Option<DigestSample> {
         Some(DigestSample {
-            index: bytes.try_get_u64_le().ok()?,
-            slice: ScanOrderRange::from_u64(bytes.try_get_u64_le().ok()?)?,
+            index: bytes.read_u64()?,
+            slice: ScanOrderRange::from_u64(bytes.read_u64()?)?,
             digest: Digest::from_bytes(bytes.try_into().ok()?),
         })
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
@@ -16,6 +16,7 @@ use crate::base::limits::{
     EVENT_SOURCE_TIMEOUT_MS, EVENT_STREAM_IDLE_MS, EVENT_STREAM_START_MS, FORWARD_BACKOFF_MS_MAX,
     GROUP_DOWN_AFTER_MS, TRACKING_LEADERLESS_FLUSH_MS,
 };
+use crate::base::payload::Payload;
 use crate::node::cluster::rpc;
 use crate::node::groups::GroupOutput;
 use crate::raft::{CallError, PeerCall};
@@ -72,8 +73,8 @@ impl PollOutcome {
     fn decode(response: &Bytes) -> Option<PollOutcome> {
         let mut events = response.slice_ref(rpc::parse_ok(response)?);
         Some(PollOutcome::Events {
-            cursor: events.try_get_u64_le().ok()?,
-            is_up_to_date: events.try_get_u8().ok()? != 0,
+            cursor: events.read_u64()?,
+            is_up_to_date: events.read_bool()?,
             events,
         })
     }

@@ -21,9 +21,10 @@ mod source;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
 use crate::base::config::KeyspaceEvents;
+use crate::base::payload::Payload;
 
 pub use listener::EventListener;
 pub use output::{GroupOutput, Output};
@@ -66,12 +67,11 @@ impl KeyEvent<'_> {
     /// Decodes consecutive events. Returns `None` at a truncated one.
     pub fn for_each(mut bytes: &[u8], mut visit: impl FnMut(KeyEvent<'_>)) -> Option<()> {
         let mut strings = Vec::new();
-        while let Ok(db) = bytes.try_get_u8() {
-            let detail = bytes.try_get_u32_le().ok()?;
+        while let Some(db) = bytes.read_u8() {
+            let detail = bytes.read_u32()?;
             strings.clear();
-            for _ in 0..bytes.try_get_u32_le().ok()? {
-                let length = bytes.try_get_u32_le().ok()?;
-                strings.push(bytes.split_off(..length as usize)?);
+            for _ in 0..bytes.read_u32()? {
+                strings.push(bytes.read_field()?);
             }
             visit(KeyEvent {
                 db,
@@ -145,10 +145,10 @@ impl Poll {
 
     fn decode(mut bytes: &[u8]) -> Option<Poll> {
         Some(Poll {
-            group: bytes.try_get_u16_le().ok()?,
-            stream: bytes.try_get_u64_le().ok()?,
-            cursor: bytes.try_get_u64_le().ok()?,
-            filter: EventFilter(bytes.try_get_u32_le().ok()?),
+            group: bytes.read_u16()?,
+            stream: bytes.read_u64()?,
+            cursor: bytes.read_u64()?,
+            filter: EventFilter(bytes.read_u32()?),
         })
     }
 }

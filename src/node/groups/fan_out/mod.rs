@@ -11,7 +11,6 @@ mod commands;
 pub use commands::count_keys;
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -20,6 +19,7 @@ use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
 use crate::base::limits::{FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN};
+use crate::base::retry::{Backoff, Deadline};
 use crate::base::slot_set::SlotSet;
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::mutation;
@@ -106,7 +106,11 @@ impl FanOut {
         arguments: &[&[u8]],
     ) -> Result<Vec<Part>, Failure> {
         let timeout_ms = self.forwarding.node.rpc().sequencer.no_quorum_timeout().0;
-        let (deadline_ms, mut backoff_ms) = (clock::monotonic_ms() + timeout_ms, 0);
+        let mut backoff = Backoff::new(
+            Deadline::in_ms(timeout_ms),
+            FORWARD_BACKOFF_MS_MIN,
+            FORWARD_BACKOFF_MS_MAX,
+        );
         let (mut parts, mut owned_sets) = (Vec::new(), Vec::new());
         self.remaining = slots.clone();
         loop {
@@ -144,15 +148,13 @@ impl FanOut {
                 #[cfg(feature = "sim")]
                 None if rt::sim::has_bug(rt::sim::Bug::SkipCoverageCheck) => return Ok(parts),
                 None if self.remaining.is_empty() => return Ok(parts),
-                None if backoff_ms > 0 && clock::monotonic_ms() > deadline_ms => {
-                    let slots = &self.remaining;
-                    return Err(ErrorCode::TryAgain
-                        .with(format!("slots {slots} are changing their owner"))
-                        .into());
-                }
-                None => rt::sleep(Duration::from_millis(backoff_ms)).await,
+                None => {}
             }
-            backoff_ms = (2 * backoff_ms).clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
+            let Some(delay) = backoff.next_delay(clock::monotonic_ms()) else {
+                let message = format!("slots {} are changing their owner", self.remaining);
+                return Err(ErrorCode::TryAgain.with(message).into());
+            };
+            rt::sleep(delay).await;
         }
     }
 

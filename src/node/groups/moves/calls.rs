@@ -8,29 +8,31 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::payload::Payload;
 use crate::base::slot_owners::SlotOwners;
-use crate::base::slot_set::SlotSet;
 use crate::catalog::{Import, Move, MovePhase};
 use crate::command::cross_group::{LIST_LOCKS_ID, RESOLVE_ID};
+use crate::command::move_step::MoveStep;
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
 use crate::command::{CACHE_SCRIPT_ID, mutation};
 use crate::net::resp::encode_bulk;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::{MoveProgress, MoveReport};
 use crate::node::cluster::rpc;
-use crate::node::groups::local_node::{invalid_request_error, retryable_error};
+use crate::node::groups::leader_calls::LeaderRequest;
+use crate::node::groups::move_error::{MoveError, MoveResult, invalid, temporary};
 use crate::node::groups::splits::check_sole_slot_owner;
 use crate::node::groups::walk::slot_sizes;
-use crate::raft::MembershipChangeError;
 
-use crate::node::groups::leader_calls::{LEADER_REQUEST_ID, RETRY_INTERVAL, classify};
+use crate::node::groups::leader_calls::{LEADER_REQUEST_ID, RETRY_INTERVAL};
 
 use super::Moves;
-use super::{MoveResult, run_move_step};
+use super::run_move_step;
 use crate::node::groups::local_node::ok_response;
 
 /// The reply to `__move` and `__moves`.
-pub(in crate::node::groups) struct LoggedState {
+#[derive(Debug, Clone)]
+pub(super) struct LoggedState {
     pub outgoing: Option<Move>,
     pub import: Option<Import>,
     pub owners: SlotOwners,
@@ -39,10 +41,10 @@ pub(in crate::node::groups) struct LoggedState {
 impl LoggedState {
     pub(super) fn from_reply(reply: Reply) -> MoveResult<LoggedState> {
         let Reply::Array(items) = reply else {
-            return retryable_error("unexpected reply");
+            return temporary("unexpected reply");
         };
         let [outgoing, import, owners] = &items[..] else {
-            return retryable_error("unexpected reply");
+            return temporary("unexpected reply");
         };
         Ok(LoggedState {
             outgoing: (!outgoing.is_nil())
@@ -61,7 +63,7 @@ pub(super) fn parse_reply<T: std::str::FromStr>(reply: &Reply) -> MoveResult<T> 
         .as_bytes()
         .and_then(|bytes| str::from_utf8(bytes).ok());
     text.and_then(|text| text.parse().ok())
-        .map_or_else(|| retryable_error("unexpected reply"), Ok)
+        .map_or_else(|| temporary("unexpected reply"), Ok)
 }
 
 /// Encodes the replies that this RPC carries.
@@ -87,7 +89,7 @@ impl Moves {
     /// Serves the RPC. A command is queued before this function returns, so pieces are logged in their order of arrival.
     pub fn serve_move_call(self: Rc<Self>, body: Bytes) -> LocalBoxFuture<'static, Bytes> {
         let (mut spans, mut command) = (Vec::new(), &body[..]);
-        let is_ours = command.try_get_u16_le().ok() == Some(self.node.group().id())
+        let is_ours = command.read_u16() == Some(self.node.group().id())
             && self.node.is_leader_with_quorum()
             && self.node.awaited_split().is_none();
         let header = mutation::parse_header(command).filter(|_| is_ours);
@@ -103,27 +105,23 @@ impl Moves {
         let moves = self.clone();
         let reply: LocalBoxFuture<'static, MoveResult<Reply>> = match id {
             TAKE_ID if self.node.rpc().sequencer.is_memory_full() => {
-                Box::pin(ready(invalid_request_error("the target is out of memory")))
+                Box::pin(ready(Err(MoveError::TargetFull)))
             }
             TAKE_ID | MOVE_STEP_ID | MOVE_STATE_ID | CACHE_SCRIPT_ID | RESOLVE_ID
             | LIST_LOCKS_ID => {
                 let submitted = self.node.submit_internal_command(id, &arguments);
-                Box::pin(async move { moves.node.await_internal_command(submitted).await })
+                Box::pin(async move { Ok(moves.node.await_internal_command(submitted).await?) })
             }
-            LEADER_REQUEST_ID => {
-                let words = Vec::from_iter(
-                    arguments
-                        .iter()
-                        .map(|word| String::from_utf8_lossy(word).into_owned()),
-                );
-                Box::pin(async move { moves.serve_leader_request(&words).await })
-            }
+            LEADER_REQUEST_ID => match LeaderRequest::parse(&arguments) {
+                Some(request) => Box::pin(async move { moves.serve_leader_request(request).await }),
+                None => Box::pin(ready(invalid("unknown request"))),
+            },
             _ => return Box::pin(ready(rpc::error("unknown request"))),
         };
         Box::pin(async move {
             let reply = reply
                 .await
-                .unwrap_or_else(|error| Reply::Error(classify(error).to_string()));
+                .unwrap_or_else(|error| Reply::Error(error.to_string()));
             let map = if id == TAKE_ID {
                 Vec::new()
             } else {
@@ -136,48 +134,34 @@ impl Moves {
         })
     }
 
-    /// | request | reply |
-    /// |---|---|
-    /// | `reports` | the group's last moves and its running one |
-    /// | `weigh slots free` | the bytes in `slots`, or of all its data if they are below `free` |
-    /// | `close` | null once the group refuses imports |
-    /// | `resolved id` | the reply to a transaction's part that this leader has run without the coordinator, or null |
-    /// | `room` | the bytes that the group can add |
-    /// | `begin id target slots`, `import source attempt slots` | as the step of `__move`, or the objection to it |
-    async fn serve_leader_request(self: &Rc<Self>, words: &[String]) -> MoveResult<Reply> {
-        let parse_slots = |text: &str| {
-            text.parse::<SlotSet>()
-                .map_err(MembershipChangeError::Invalid)
-        };
-        match Vec::from_iter(words.iter().map(String::as_str))[..] {
-            ["reports"] => {
+    async fn serve_leader_request(self: &Rc<Self>, request: LeaderRequest) -> MoveResult<Reply> {
+        match request {
+            LeaderRequest::Reports => {
                 self.await_current_catalog().await?;
                 Ok(Reply::Array(
                     self.move_reports().iter().map(text_reply).collect(),
                 ))
             }
-            ["room"] if self.node.catalog().is_closed() => {
-                invalid_request_error(format!("group {} is being retired", self.node.group().id()))
+            LeaderRequest::Room if self.node.catalog().is_closed() => {
+                Err(MoveError::TargetRetired(self.node.group().id()))
             }
-            ["room"] => Ok(text_reply(
+            LeaderRequest::Room => Ok(text_reply(
                 self.node
                     .rpc()
                     .sequencer
                     .free_memory_bytes()
                     .unwrap_or(u64::MAX),
             )),
-            ["weigh", slots, free] => {
-                let (slots, total) = (parse_slots(slots)?, self.node.usage().size().1);
+            LeaderRequest::Weigh { slots, free } => {
+                let (_, total) = self.node.usage().size();
                 self.await_current_catalog().await?;
                 self.node
                     .catalog()
                     .objection_to_move(&slots)
-                    .map_or(Ok(()), invalid_request_error)?;
+                    .map_or(Ok(()), invalid)?;
                 check_sole_slot_owner(&self.node).await?;
                 // The reported total is up to a tick old, hence the margin.
-                if free.parse().is_ok_and(|free: u64| {
-                    free == u64::MAX || total.saturating_add(1 << 26) < free / 2
-                }) {
+                if free == u64::MAX || total.saturating_add(1 << 26) < free / 2 {
                     return Ok(text_reply(total));
                 }
                 let sizes = slot_sizes(&self.node).await?;
@@ -188,7 +172,7 @@ impl Moves {
                         .sum::<u64>(),
                 ))
             }
-            ["sizes"] => {
+            LeaderRequest::Sizes => {
                 let (sizes, catalog) = (slot_sizes(&self.node).await?, self.node.catalog());
                 let pairs = catalog
                     .owned_slots()
@@ -197,31 +181,27 @@ impl Moves {
                 let numbers = pairs.filter(|[_, bytes]| *bytes > 0).flatten();
                 Ok(Reply::Array(numbers.map(text_reply).collect()))
             }
-            ["resolved", id] => Ok(self
+            LeaderRequest::Resolved(id) => Ok(self
                 .resolver
                 .serve_resolved_reply(id)
                 .await
                 .map_or(Reply::Nil, |reply| Reply::Bytes(reply.into()))),
-            ["close"] => {
+            LeaderRequest::Close => {
                 self.resolver.clean_up_decisions().await;
-                run_move_step(&self.node, "close", &[]).await?;
+                run_move_step(&self.node, MoveStep::Close).await?;
                 match self
                     .node
                     .wait_until(GOSSIP_TIMEOUT_MS, || self.node.catalog().is_closed())
                     .await
                 {
                     true => Ok(Reply::Nil),
-                    false => retryable_error(format!(
+                    false => temporary(format!(
                         "group {} has slots, or takes part in a move or a transaction",
                         self.node.group().id()
                     )),
                 }
             }
-            [step @ ("begin" | "import"), first, second, slots] => {
-                self.begin_unless_splitting(step, [first, second], &parse_slots(slots)?)
-                    .await
-            }
-            _ => invalid_request_error("unknown request"),
+            LeaderRequest::Start(step) => self.begin_unless_splitting(step).await,
         }
     }
 
@@ -239,52 +219,48 @@ impl Moves {
     }
 
     /// A split entry cannot be refused when it is applied, so a split and the start of a move exclude each other here.
-    async fn begin_unless_splitting(
-        &self,
-        step: &str,
-        [first, second]: [&str; 2],
-        slots: &SlotSet,
-    ) -> MoveResult<Reply> {
+    async fn begin_unless_splitting(&self, step: MoveStep) -> MoveResult<Reply> {
         let group = self.node.group().id();
         let Some(_splitting) = self.split_lock.try_lock() else {
-            return retryable_error(format!("group {group} is being split"));
+            return temporary(format!("group {group} is being split"));
         };
-        let logged = run_move_step(&self.node, step, &[&first, &second, slots]).await?;
-        let has_begun = || match step {
-            "begin" => first
-                .parse()
-                .is_ok_and(|id| self.node.catalog().has_move(id)),
-            _ => second
-                .parse()
-                .is_ok_and(|attempt| self.node.catalog().import_of(attempt).is_some()),
-        };
-        let is_logged = match step {
-            "begin" => logged
-                .outgoing
-                .is_some_and(|one| one.id.to_string() == first),
-            _ => logged
-                .import
-                .is_some_and(|one| one.attempt.to_string() == second),
-        };
-        if self
-            .node
-            .wait_until(if is_logged { SPLIT_WAIT_MS } else { 0 }, has_begun)
-            .await
-        {
-            return Ok(Reply::Nil);
-        }
-        let catalog = self.node.catalog();
+        let logged = run_move_step(&self.node, step.clone()).await?;
+        let wait_ms = |is_logged| if is_logged { SPLIT_WAIT_MS } else { 0 };
         let objection = match step {
-            "begin" => catalog.objection_to_move(slots),
-            _ => catalog
-                .objection_to_import(slots)
-                .map(|reason| format!("group {group} {reason}")),
+            MoveStep::Begin { id, slots, .. } => {
+                let is_logged = logged.outgoing.is_some_and(|outgoing| outgoing.id == id);
+                let has_begun = || self.node.catalog().has_move(id);
+                if self.node.wait_until(wait_ms(is_logged), has_begun).await {
+                    return Ok(Reply::Nil);
+                }
+                self.node
+                    .catalog()
+                    .objection_to_move(&slots)
+                    .map(MoveError::Invalid)
+            }
+            MoveStep::Import { attempt, slots, .. } => {
+                let is_logged = logged
+                    .import
+                    .is_some_and(|import| import.attempt == attempt);
+                let has_begun = || self.node.catalog().import_of(attempt).is_some();
+                if self.node.wait_until(wait_ms(is_logged), has_begun).await {
+                    return Ok(Reply::Nil);
+                }
+                let catalog = self.node.catalog();
+                catalog
+                    .objection_to_import(&slots)
+                    .map(|reason| match catalog.is_closed() {
+                        true => MoveError::TargetRetired(group),
+                        false => MoveError::Temporary(format!("group {group} {reason}")),
+                    })
+            }
+            other => unreachable!("{other:?} starts nothing"),
         };
-        match objection {
-            Some(reason) if step == "begin" || catalog.is_closed() => invalid_request_error(reason),
-            Some(reason) => retryable_error(reason),
-            None => Err(Unavailable::Busy("the log makes no progress").into()),
-        }
+        Err(
+            objection.unwrap_or(MoveError::Unavailable(Unavailable::Busy(
+                "the log makes no progress",
+            ))),
+        )
     }
 
     fn move_reports(&self) -> Vec<MoveReport> {

@@ -9,12 +9,13 @@ use crate::base::limits::{GROUP_DOWN_AFTER_MS, GROUP_RANGES_MAX, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::MovePhase;
+use crate::command::move_step::MoveStep;
 use crate::net::resp::owned::Reply as OwnedReply;
 use crate::net::resp::{Error, Failure, Reply};
 use crate::node::cluster::move_report::MoveReport;
-use crate::node::groups::local_node::{invalid_request_error, retryable_error};
+use crate::node::groups::leader_calls::LeaderRequest;
+use crate::node::groups::move_error::{MoveResult, invalid, temporary};
 
-use super::MoveResult;
 use super::calls::parse_reply;
 use crate::node::groups::leader_calls::LeaderCalls;
 use crate::node::groups::leader_calls::Request;
@@ -117,7 +118,7 @@ impl MoveCommands {
     async fn fetch_slot_sizes(self: &Rc<Self>) -> MoveResult<Reply<'static>> {
         let sizes = self
             .leader_calls
-            .call_group(self.node.group().id(), &Request::to_leader("sizes", &[]))
+            .call_group(self.node.group().id(), &Request::from(LeaderRequest::Sizes))
             .await?;
         let numbers = sizes
             .items()
@@ -135,7 +136,7 @@ impl MoveCommands {
         }
         let ask = async |id: u16| match self
             .leader_calls
-            .call_leader(id, &Request::to_leader("reports", &[]))
+            .call_leader(id, &Request::from(LeaderRequest::Reports))
             .await
         {
             Ok(OwnedReply::Array(items)) => items
@@ -165,7 +166,7 @@ impl MoveCommands {
         if reports.is_empty() {
             completeness.clone()?;
             if let Some(id) = id {
-                return invalid_request_error(format!("no reachable group knows of move {id}"));
+                return invalid(format!("no reachable group knows of move {id}"));
             }
         }
         Ok((reports, completeness))
@@ -188,7 +189,7 @@ impl MoveCommands {
         };
         match self.node.wait_until(GROUP_DOWN_AFTER_MS, is_complete).await {
             true => Ok(()),
-            false => retryable_error("this node does not know all groups yet"),
+            false => temporary("this node does not know all groups yet"),
         }
     }
 
@@ -196,7 +197,7 @@ impl MoveCommands {
         let map = self.node.map();
         match map.epoch(group).is_some() || group == self.node.group().id() {
             true => Ok(()),
-            false => invalid_request_error(format!("the cluster has no group {group}")),
+            false => invalid(format!("the cluster has no group {group}")),
         }
     }
 
@@ -212,7 +213,7 @@ impl MoveCommands {
                 owned.difference(slots)
             };
             if after.ranges().count() > GROUP_RANGES_MAX.max(owned.ranges().count()) {
-                return invalid_request_error(format!(
+                return invalid(format!(
                     "group {id} would have more than {GROUP_RANGES_MAX} ranges of slots: move adjacent slots together"
                 ));
             }
@@ -229,25 +230,22 @@ impl MoveCommands {
         let known = self.collect_move_reports().await;
         self.check_group_exists(target)?;
         // The response also updates the map with the target's slots.
-        let room = Request::to_leader("room", &[]);
+        let room = Request::from(LeaderRequest::Room);
         let free: u64 = parse_reply(&self.leader_calls.call_group(target, &room).await?)?;
         let sources = self.sources_of(&range.into(), target)?;
         if sources.is_empty() {
-            return invalid_request_error(format!("group {target} already owns slots {range}"));
+            return invalid(format!("group {target} already owns slots {range}"));
         }
         let mut needed = 0;
         for (source, slots) in &sources {
-            let weigh = Request::to_leader(
-                "weigh",
-                &[
-                    slots,
-                    &free.saturating_sub(needed * u64::from(free < u64::MAX)),
-                ],
-            );
+            let weigh = Request::from(LeaderRequest::Weigh {
+                slots: slots.clone(),
+                free: free.saturating_sub(needed * u64::from(free < u64::MAX)),
+            });
             needed += parse_reply::<u64>(&self.leader_calls.call_group(*source, &weigh).await?)?;
         }
         if needed > free {
-            return invalid_request_error(format!(
+            return invalid(format!(
                 "group {target} has no memory for slots {range}: they take {needed} bytes, and {free} are free below its maxmemory"
             ));
         }
@@ -257,11 +255,16 @@ impl MoveCommands {
                 .leader_calls
                 .call_group(
                     *source,
-                    &Request::to_leader("begin", &[&id, &target, slots]),
+                    &LeaderRequest::Start(MoveStep::Begin {
+                        id,
+                        target,
+                        slots: slots.clone(),
+                    })
+                    .into(),
                 )
                 .await
             {
-                let abort = Request::step("abort", &[&id, &"a group refused its part"]);
+                let abort = abort_request(id, "a group refused its part");
                 for (source, _) in &sources[..=index] {
                     // The first error is reported; `RAFT MOVE STATUS` shows a part that could not be aborted.
                     let _ = self.leader_calls.call_leader(*source, &abort).await;
@@ -278,16 +281,13 @@ impl MoveCommands {
             id.is_some() || !matches!(one.record.phase, MovePhase::Done | MovePhase::Aborted)
         });
         if moves.is_empty() {
-            return completeness.and(invalid_request_error("no move is in progress"));
+            return completeness.and(invalid("no move is in progress"));
         }
         for MoveReport { source, record, .. } in
             moves.iter().filter(|one| one.record.phase.is_undecided())
         {
             self.leader_calls
-                .call_group(
-                    *source,
-                    &Request::step("abort", &[&record.id, &"on request"]),
-                )
+                .call_group(*source, &abort_request(record.id, "on request"))
                 .await?;
         }
         let after = self.collect_move_reports().await;
@@ -299,10 +299,10 @@ impl MoveCommands {
             {
                 Some(MovePhase::Aborted) => {}
                 Some(MovePhase::Copying | MovePhase::Paused) | None => {
-                    return retryable_error(format!("group {source} does not respond"));
+                    return temporary(format!("group {source} does not respond"));
                 }
                 Some(_) => {
-                    return invalid_request_error(format!(
+                    return invalid(format!(
                         "move {} cannot be aborted: slots {} go to group {}",
                         record.id, record.slots, record.target
                     ));
@@ -317,11 +317,11 @@ impl MoveCommands {
         let mut moves = self.find_moves(Some(id)).await?;
         moves.retain(|one| one.record.phase == MovePhase::Diverged);
         if moves.is_empty() {
-            return invalid_request_error(format!("the digests of move {id} do not differ"));
+            return invalid(format!("the digests of move {id} do not differ"));
         }
         for report in moves {
             self.leader_calls
-                .call_group(report.source, &Request::step("discard", &[&id]))
+                .call_group(report.source, &MoveStep::Discard { id }.into())
                 .await?;
         }
         Ok(())
@@ -330,7 +330,7 @@ impl MoveCommands {
     /// First the group refuses further imports, then group 0 records that it is gone. Both steps may be repeated.
     async fn retire_group(self: &Rc<Self>, group: u16) -> MoveResult<()> {
         if group == 0 {
-            return invalid_request_error(
+            return invalid(
                 "group 0 keeps the users, functions and settings, and cannot be retired",
             );
         }
@@ -340,16 +340,16 @@ impl MoveCommands {
             self.check_group_exists(group)?;
             let slots = self.node.map().routed_slots(group);
             if !slots.is_empty() {
-                return invalid_request_error(format!(
+                return invalid(format!(
                     "group {group} owns slots {slots}: move them, or use quorate rebalance --drain {group}"
                 ));
             }
             self.leader_calls
-                .call_group(group, &Request::to_leader("close", &[]))
+                .call_group(group, &Request::from(LeaderRequest::Close))
                 .await?;
         }
         self.leader_calls
-            .call_group(0, &Request::step("retire", &[&group]))
+            .call_group(0, &MoveStep::Retire { group }.into())
             .await?;
         // The other nodes learn of it by gossip.
         let is_last =
@@ -361,4 +361,9 @@ impl MoveCommands {
             .await;
         Ok(())
     }
+}
+
+fn abort_request(id: u64, reason: &str) -> Request {
+    let reason = reason.into();
+    MoveStep::Abort { id, reason }.into()
 }

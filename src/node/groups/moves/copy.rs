@@ -10,52 +10,29 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 
+use super::source::MoveEvent;
 use crate::base::limits::{
-    FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CATCH_UP_MS_TARGET,
-    MOVE_CATCH_UP_PASSES_MAX, MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS,
-    MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
+    FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CHANGED_BYTES_SOFT,
+    MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS, MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
 };
+use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Import, Move, MovePhase};
+use crate::catalog::{Import, Move};
 use crate::command::CACHE_SCRIPT_ID;
+use crate::command::move_step::MoveStep;
 use crate::command::moves::{EXPORT_ID, TAKE_ID};
 use crate::data::keyspace::ExportProgress;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::MoveProgress;
-use crate::node::groups::local_node::{invalid_request_error, retryable_error};
+use crate::node::groups::leader_calls::LeaderRequest;
+use crate::node::groups::move_error::{MoveError, MoveResult, invalid, temporary};
 use crate::raft::MembershipChangeError;
 use crate::rt::{self, net};
 
-use crate::node::groups::leader_calls::{RETRY_INTERVAL, Request, classify};
+use crate::node::groups::leader_calls::{RETRY_INTERVAL, Request};
 
 use super::Moves;
-use super::calls::{LoggedState, parse_reply};
-use super::{MoveResult, run_move_step};
-
-/// Why an attempt has ended without a decision.
-enum Interruption {
-    /// Another attempt may succeed.
-    Restart(String),
-    Abort(String),
-}
-
-impl From<MembershipChangeError> for Interruption {
-    fn from(error: MembershipChangeError) -> Self {
-        match classify(error) {
-            MembershipChangeError::Invalid(reason)
-                if reason.contains("out of memory") || reason.contains("retired") =>
-            {
-                Interruption::Abort(reason)
-            }
-            MembershipChangeError::Invalid(reason) | MembershipChangeError::Timeout(reason) => {
-                Interruption::Restart(reason)
-            }
-            MembershipChangeError::Unavailable(_) => {
-                Interruption::Restart("the source's leader changed".into())
-            }
-        }
-    }
-}
+use super::calls::parse_reply;
 
 struct Piece {
     number: u64,
@@ -64,9 +41,9 @@ struct Piece {
     sent_at: Instant,
 }
 
-struct Attempt<'a> {
-    moves: &'a Rc<Moves>,
-    outgoing: &'a Move,
+pub(super) struct Attempt<'a> {
+    moves: &'a Moves,
+    outgoing: Move,
     id: u64,
     term: u64,
     piece_count: u64,
@@ -78,34 +55,12 @@ struct Attempt<'a> {
     started: Instant,
 }
 
-impl Moves {
-    /// Makes one attempt, and returns the state after it.
-    pub(super) async fn copy_slots(
-        self: &Rc<Self>,
-        outgoing: &Move,
-        term: u64,
-    ) -> MoveResult<LoggedState> {
-        let id = rand::random::<u64>().max(1);
-        let reason = self
-            .status
-            .last_failure
-            .take()
-            .unwrap_or("the source's leader changed".into());
-        self.status
-            .progress
-            .replace((outgoing.id, MoveProgress::default()));
-        let state = run_move_step(&self.node, "restart", &[&outgoing.id, &id, &reason]).await?;
-        if state
-            .outgoing
-            .as_ref()
-            .is_none_or(|current| current.attempt != id)
-        {
-            return Ok(state);
-        }
-        let mut attempt = Attempt {
-            moves: self,
+impl<'a> Attempt<'a> {
+    pub fn new(moves: &'a Moves, outgoing: Move, term: u64) -> Attempt<'a> {
+        Attempt {
+            moves,
+            id: outgoing.attempt,
             outgoing,
-            id,
             term,
             piece_count: 0,
             unacknowledged: VecDeque::new(),
@@ -113,54 +68,54 @@ impl Moves {
             export: ExportProgress::default(),
             bytes: 0,
             started: Instant::now(),
-        };
-        let interruption = match attempt.run().await {
-            Ok(state) => return Ok(state),
-            Err(interruption) => interruption,
-        };
-        drop(attempt);
-        match interruption {
-            Interruption::Restart(reason) => {
-                tracing::info!("move {}: the copy has ended: {reason}", outgoing.id);
-                self.status.last_failure.replace(Some(reason));
-                run_move_step(&self.node, "resume", &[&id]).await
-            }
-            Interruption::Abort(reason) => {
-                tracing::warn!("move {} aborted: {reason}", outgoing.id);
-                run_move_step(&self.node, "abort", &[&outgoing.id, &reason]).await
-            }
         }
     }
-}
 
-impl Attempt<'_> {
-    async fn run(&mut self) -> Result<LoggedState, Interruption> {
+    pub async fn copy_all_keys(&mut self) -> MoveResult<()> {
         self.begin_import().await?;
         self.scan().await?;
-        self.send_cached_scripts().await?;
-        let mut previous = Duration::MAX;
-        for _ in 0..MOVE_CATCH_UP_PASSES_MAX {
-            let started = Instant::now();
-            self.send_pass(None).await?;
-            self.await_acknowledgements(0, None).await?;
-            let (took, limit) = (
-                started.elapsed(),
-                self.moves.node.catalog().move_limits().pause_ms_max,
-            );
-            let limit = Duration::from_millis(limit);
-            let is_close =
-                took <= Duration::from_millis(MOVE_CATCH_UP_MS_TARGET) || took >= previous / 4 * 3;
-            previous = took;
-            if is_close
-                && took <= limit
-                && let Some(state) = self.pause_and_decide(limit).await?
-            {
-                return Ok(state);
-            }
+        self.send_cached_scripts().await
+    }
+
+    /// Sends the keys that have changed so far, and waits until the target has them. Returns false if `pause_deadline`
+    /// passes first.
+    pub async fn copy_changed_keys(
+        &mut self,
+        pause_deadline: Option<Deadline>,
+    ) -> MoveResult<bool> {
+        Ok(self.send_pass(pause_deadline).await?
+            && self.await_acknowledgements(0, pause_deadline).await?)
+    }
+
+    pub fn completion(&self) -> MoveEvent {
+        assert!(
+            self.unacknowledged.is_empty(),
+            "a copy is complete only once the target has every piece"
+        );
+        MoveEvent::Completed {
+            import: self.import.clone(),
+            piece_count: self.piece_count,
+            bytes: self.bytes,
         }
-        Err(Interruption::Abort(
-            "the changed keys take longer to copy than slot-move-pause-max allows".into(),
-        ))
+    }
+
+    #[cfg(feature = "sim")]
+    pub async fn hand_over_undecided(&self) -> MoveResult<Reply> {
+        let epoch = self
+            .moves
+            .node
+            .catalog()
+            .slot_owners()
+            .next_epoch(&self.outgoing.slots);
+        let own = MoveStep::Own {
+            attempt: self.id,
+            piece_count: self.piece_count,
+            epoch,
+        };
+        self.moves
+            .leader_calls
+            .call_leader(self.outgoing.target, &own.into())
+            .await
     }
 
     /// Fails once the move is aborted, or this node no longer leads.
@@ -172,7 +127,7 @@ impl Attempt<'_> {
             .iter()
             .any(|ended| ended.id == self.outgoing.id);
         match has_ended || self.moves.node.has_stopped() {
-            true => invalid_request_error("the move was aborted"),
+            true => invalid("the move was aborted"),
             false => Ok(()),
         }
     }
@@ -180,28 +135,29 @@ impl Attempt<'_> {
     /// Waits until the target accepts this attempt.
     async fn begin_import(&mut self) -> MoveResult<()> {
         let (moves, target) = (self.moves, self.outgoing.target);
-        let request = Request::to_leader(
-            "import",
-            &[&moves.node.group().id(), &self.id, &self.outgoing.slots],
-        );
+        let request = Request::from(LeaderRequest::Start(MoveStep::Import {
+            source: moves.node.group().id(),
+            attempt: self.id,
+            slots: self.outgoing.slots.clone(),
+        }));
         while let Err(error) = moves.leader_calls.call_leader(target, &request).await {
             self.check_is_current()?;
             if moves.node.map().owners().is_retired(target) {
-                return invalid_request_error(format!("group {target} is retired"));
+                return Err(MoveError::TargetRetired(target));
             }
-            let MembershipChangeError::Timeout(reason) = error else {
+            let MoveError::Temporary(reason) = error else {
                 return Err(error);
             };
-            moves.status.last_failure.replace(Some(reason));
+            moves.status.wait_reason.replace(Some(reason));
             moves.status.progress.borrow_mut().1.is_waiting = true;
             rt::sleep(5 * RETRY_INTERVAL).await;
         }
-        moves.status.last_failure.take();
+        moves.status.wait_reason.take();
         self.started = Instant::now();
         Ok(())
     }
 
-    async fn scan(&mut self) -> Result<(), Interruption> {
+    async fn scan(&mut self) -> MoveResult<()> {
         // The time before which the rate limit allows no further step of the scan.
         let mut due = Instant::now();
         let members = self.moves.node.group().state().members;
@@ -257,7 +213,7 @@ impl Attempt<'_> {
 
     /// Sends the keys that have changed so far. While the slots are paused, that completes the copy. Returns false if
     /// `pause_deadline` passes first.
-    async fn send_pass(&mut self, pause_deadline: Option<Instant>) -> Result<bool, Interruption> {
+    async fn send_pass(&mut self, pause_deadline: Option<Deadline>) -> MoveResult<bool> {
         let is_paused = pause_deadline.is_some();
         #[cfg(feature = "sim")]
         if is_paused && self.trusts_earlier_pause() {
@@ -265,7 +221,7 @@ impl Attempt<'_> {
         }
         self.send_steps(&["pass"], is_paused).await?;
         while self.export.pass_keys > 0 {
-            if pause_deadline.is_some_and(|deadline| Instant::now() > deadline)
+            if pause_deadline.is_some_and(Deadline::has_passed)
                 || !self
                     .await_acknowledgements(MOVE_PIECES_IN_FLIGHT_MAX - 1, pause_deadline)
                     .await?
@@ -277,8 +233,8 @@ impl Attempt<'_> {
         Ok(true)
     }
 
-    /// Repeats [`Locks::drain_locks`] until it succeeds, and keeps the target up to date meanwhile.
-    async fn drain_locks(&mut self) -> Result<Rc<SlotSet>, Interruption> {
+    /// Repeats `Locks::drain_locks` until it succeeds, and keeps the target up to date meanwhile.
+    pub async fn drain_locks(&mut self) -> MoveResult<Rc<SlotSet>> {
         loop {
             match self
                 .moves
@@ -287,64 +243,21 @@ impl Attempt<'_> {
                 .await
             {
                 Err(MembershipChangeError::Timeout(reason)) => {
-                    self.moves.status.last_failure.replace(Some(reason))
+                    self.moves.status.wait_reason.replace(Some(reason))
                 }
                 result => {
-                    self.moves.status.last_failure.take();
+                    self.moves.status.wait_reason.take();
                     return Ok(result?);
                 }
             };
             self.moves.status.progress.borrow_mut().1.is_waiting = true;
             rt::sleep(Duration::from_millis(LOCK_TIMEOUT_MS)).await;
-            self.send_pass(None).await?;
-            self.await_acknowledgements(0, None).await?;
+            self.copy_changed_keys(None).await?;
         }
-    }
-
-    /// Returns `None`, with the slots resumed, if the target is not ready within `limit`.
-    async fn pause_and_decide(
-        &mut self,
-        limit: Duration,
-    ) -> Result<Option<LoggedState>, Interruption> {
-        let drain = self.drain_locks().await?;
-        let (moves, deadline) = (self.moves, Instant::now() + limit);
-        let state = run_move_step(&moves.node, "pause", &[&self.id]).await?;
-        drop(drain);
-        let paused = state
-            .outgoing
-            .filter(|one| one.attempt == self.id && one.phase == MovePhase::Paused);
-        let paused = paused.ok_or(Interruption::Restart("the move was aborted".into()))?;
-        rt::failpoint("move-paused");
-        if !self.send_pass(Some(deadline)).await?
-            || !self.await_acknowledgements(0, Some(deadline)).await?
-        {
-            run_move_step(&moves.node, "resume", &[&self.id]).await?;
-            return Ok(None);
-        }
-        let ready = self
-            .import
-            .as_ref()
-            .filter(|import| import.is_ready && import.piece_count == self.piece_count);
-        let ready = ready.ok_or(Interruption::Restart("the target is not ready".into()))?;
-        rt::failpoint("move-ready");
-        #[cfg(feature = "sim")]
-        if rt::sim::has_bug(rt::sim::Bug::OwnSlotsBeforeDecision) {
-            let epoch = moves.node.catalog().slot_owners().next_epoch(&paused.slots);
-            let own = Request::step("own", &[&self.id, &ready.piece_count, &epoch]);
-            moves.leader_calls.call_leader(paused.target, &own).await?;
-        }
-        Ok(Some(
-            run_move_step(
-                &moves.node,
-                "decide",
-                &[ready, &paused.paused_version, &self.bytes],
-            )
-            .await?,
-        ))
     }
 
     /// Runs steps of the export until their records fill a piece, and sends it. Returns its size.
-    async fn send_steps(&mut self, steps: &[&str], is_paused: bool) -> Result<usize, Interruption> {
+    async fn send_steps(&mut self, steps: &[&str], is_paused: bool) -> MoveResult<usize> {
         self.check_is_current()?;
         let (attempt, mut chunks, mut bytes) = (self.id.to_string(), Vec::new(), 0);
         for step in steps {
@@ -362,9 +275,7 @@ impl Attempt<'_> {
             }
         }
         if bytes > SOURCE_COMMAND_BYTES_MAX {
-            return Err(Interruption::Abort(
-                "a key is too large for one log entry".into(),
-            ));
+            return Err(MoveError::KeyTooLarge);
         }
         self.bytes += bytes as u64;
         self.publish_progress();
@@ -420,11 +331,11 @@ impl Attempt<'_> {
     async fn await_acknowledgements(
         &mut self,
         count: usize,
-        deadline: Option<Instant>,
+        deadline: Option<Deadline>,
     ) -> MoveResult<bool> {
         while self.unacknowledged.len() > count {
             self.check_is_current()?;
-            if deadline.is_some_and(|deadline| Instant::now() > deadline) {
+            if deadline.is_some_and(Deadline::has_passed) {
                 return Ok(false);
             }
             let bytes: usize = self
@@ -440,7 +351,7 @@ impl Attempt<'_> {
                 Some(Ok(reply)) => {
                     let import: Import = parse_reply(&reply)?;
                     if import.piece_count + 1 < oldest.number {
-                        return invalid_request_error("the target has lost a part of the copy");
+                        return invalid("the target has lost a part of the copy");
                     }
                     if import.piece_count >= oldest.number {
                         self.unacknowledged.pop_front();
@@ -448,8 +359,8 @@ impl Attempt<'_> {
                         continue;
                     }
                 }
-                Some(Err(error @ MembershipChangeError::Invalid(_))) => return Err(error),
-                Some(Err(_)) | None => {}
+                Some(Err(MoveError::Temporary(_) | MoveError::Unavailable(_))) | None => {}
+                Some(Err(error)) => return Err(error),
             }
             rt::sleep(RETRY_INTERVAL).await;
             net::with_timeout(
@@ -472,7 +383,7 @@ impl Attempt<'_> {
 /// Returns the chunks that have records, and the sum of the shards' progress.
 fn parse_export(reply: Reply) -> MoveResult<(Vec<Vec<u8>>, ExportProgress)> {
     let Reply::Array(mut items) = reply else {
-        return retryable_error("unexpected reply");
+        return temporary("unexpected reply");
     };
     let (mut chunks, mut sum) = (Vec::new(), ExportProgress::default());
     for shard in items.chunks_mut(5) {
@@ -484,7 +395,7 @@ fn parse_export(reply: Reply) -> MoveResult<(Vec<Vec<u8>>, ExportProgress)> {
             Reply::Int(changed),
         ] = shard
         else {
-            return retryable_error("unexpected reply");
+            return temporary("unexpected reply");
         };
         sum.unscanned_keys += *unscanned as u64;
         sum.key_count += *keys as u64;

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `command` | `RAFT MOVE`, `RAFT RETIRE` and `RAFT SLOTSIZES`, on the client's node |
 //! | `calls` | serves the requests by which any node asks a group's leader for its part |
-//! | `source` | the source's leader takes a move from its log to its end |
-//! | `copy` | one attempt at the copy, up to the decision |
+//! | `source` | decides what the source's leader does next, without I/O |
+//! | `task`, `copy` | perform those actions; `copy` sends the keys |
 //! | `status` | the progress that the source reports |
 //! | this file | what else a leader does: it ends an orphaned import, and adopts what others know of slot owners |
 //!
@@ -15,18 +15,21 @@ mod calls;
 mod command;
 mod copy;
 mod source;
+#[cfg(test)]
+mod source_tests;
 mod status;
+mod task;
 
-use std::cell::Cell;
-use std::fmt::Display;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use super::leader_calls::{RETRY_INTERVAL, Request};
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, SPLIT_WAIT_MS};
 use crate::catalog::{Catalog, Import, MovePhase, version};
+use crate::command::move_step::MoveStep;
 use crate::command::moves::{ADOPT_OWNERS_ID, MOVE_STEP_ID};
-use crate::raft::MembershipChangeError;
+use crate::node::groups::move_error::MoveResult;
 use crate::rt;
 
 use crate::node::groups::gossip::Gossip;
@@ -39,8 +42,6 @@ use calls::LoggedState;
 pub use command::{MoveCommand, MoveCommands};
 pub use status::MoveStatus;
 
-type MoveResult<T> = Result<T, MembershipChangeError>;
-
 /// A leader's part in moves, as their source or their target.
 pub struct Moves {
     node: Rc<LocalNode>,
@@ -51,6 +52,7 @@ pub struct Moves {
     status: Rc<MoveStatus>,
     /// Held during a split, which excludes the start of a move.
     split_lock: TaskLock,
+    source: RefCell<source::MoveSource>,
     source_lock: TaskLock,
     target_lock: TaskLock,
     owners_lock: TaskLock,
@@ -58,13 +60,9 @@ pub struct Moves {
     next_import_check_ms: Cell<u64>,
 }
 
-/// Logs a step of `__move` in this node's group, and returns the state after it.
-pub(super) async fn run_move_step(
-    node: &LocalNode,
-    step: &str,
-    arguments: &[&dyn Display],
-) -> MoveResult<LoggedState> {
-    let request = Request::step(step, arguments);
+/// Logs a step in this node's group, and returns the state after it.
+async fn run_move_step(node: &LocalNode, step: MoveStep) -> MoveResult<LoggedState> {
+    let request = Request::from(step);
     LoggedState::from_reply(
         node.run_internal_command(MOVE_STEP_ID, &request.arguments())
             .await?,
@@ -89,6 +87,7 @@ impl Moves {
             resolver: resolver.clone(),
             status,
             split_lock,
+            source: RefCell::default(),
             source_lock: TaskLock::default(),
             target_lock: TaskLock::default(),
             owners_lock: TaskLock::default(),
@@ -123,7 +122,7 @@ impl Moves {
         let is_alone = self.node.map().ids().all(|id| id == 0);
         if is_alone && catalog.has_seen_moves() && catalog.change_to_unify().is_some() {
             self.spawn_move_task(&self.owners_lock, async |moves| {
-                run_move_step(&moves.node, "unify", &[]).await.map(drop)
+                run_move_step(&moves.node, MoveStep::Unify).await.map(drop)
             });
         }
         false
@@ -164,7 +163,13 @@ impl Moves {
         let is_live =
             is_live && !(import.is_ready && rt::sim::has_bug(rt::sim::Bug::CancelReadyImport));
         if !is_live {
-            run_move_step(&self.node, "cancel", &[&import.attempt]).await?;
+            run_move_step(
+                &self.node,
+                MoveStep::Cancel {
+                    attempt: import.attempt,
+                },
+            )
+            .await?;
         }
         Ok(())
     }

@@ -9,8 +9,8 @@ use crate::node::cluster::move_report::{MoveProgress, MoveReport};
 pub struct MoveStatus {
     /// The id of the move that this leader runs, and its progress.
     pub(super) progress: RefCell<(u64, MoveProgress)>,
-    /// What ended this leader's last attempt, or what it waits for.
-    pub(super) last_failure: RefCell<Option<String>>,
+    /// What the move waits for, while its progress says that it does.
+    pub(super) wait_reason: RefCell<Option<String>>,
 }
 
 impl MoveStatus {
@@ -29,7 +29,7 @@ impl MoveStatus {
             },
         };
         if progress.is_waiting
-            && let Some(reason) = &*self.last_failure.borrow()
+            && let Some(reason) = &*self.wait_reason.borrow()
         {
             record.reason.clone_from(reason);
         }

@@ -15,6 +15,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, SPLIT_ABORT_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::payload::Payload;
 use crate::catalog::{SplitAttempt, SplitDecision};
 use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID, TAKE_SLOT_OWNERSHIP_ID};
 use crate::command::mutation;
@@ -148,13 +149,9 @@ impl Splits {
     /// In the old group: handles the new group's request for its slots.
     pub async fn serve_split_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut decode = || {
-            let (parent, group) = (body.try_get_u16_le().ok()?, body.try_get_u16_le().ok()?);
-            let epoch = body.try_get_u32_le().ok()?;
-            Some((
-                parent,
-                SplitAttempt { group, epoch },
-                body.try_get_u8().ok()? == 1,
-            ))
+            let (parent, group) = (body.read_u16()?, body.read_u16()?);
+            let epoch = body.read_u32()?;
+            Some((parent, SplitAttempt { group, epoch }, body.read_u8()? == 1))
         };
         let Some((parent, attempt, is_ready)) = decode() else {
             return rpc::error("truncated request");

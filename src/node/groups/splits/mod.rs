@@ -17,7 +17,7 @@ pub use unowned::UnownedKeys;
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 
@@ -26,14 +26,17 @@ use crate::base::limits::{
     DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_INTERVAL_MS, PROMOTION_LAG_ENTRIES_MAX,
     SPLIT_WAIT_MS,
 };
+use crate::base::retry::Deadline;
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, SplitAttempt, version};
+use crate::command::move_step::MoveStep;
+use crate::command::moves::MOVE_STEP_ID;
 use crate::data::keyspace::DigestRequest;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::view::address_of;
+use crate::node::groups::leader_calls::Request;
 use crate::node::groups::local_node::{invalid_request_error, retryable_error};
-use crate::node::groups::moves::run_move_step;
 use crate::node::groups::walk::slot_sizes;
 use crate::raft::{EPOCH_MAX, Member, MembershipChangeError};
 use crate::rt;
@@ -142,7 +145,13 @@ impl Splits {
             )
             .await?;
         if self.node.catalog().has_seen_moves() {
-            run_move_step(&self.node, "plan-split", &[&group, &split_slot]).await?;
+            let step = Request::from(MoveStep::PlanSplit {
+                group,
+                boundary: split_slot,
+            });
+            self.node
+                .run_internal_command(MOVE_STEP_ID, &step.arguments())
+                .await?;
         }
         if self.node.group().status().term != term {
             return Err(Unavailable::Busy("the leader has changed").into());
@@ -259,9 +268,9 @@ impl Splits {
         learner: &Member,
         samples: &[DigestSample],
     ) -> Result<(), MembershipChangeError> {
-        let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
+        let deadline = Deadline::in_ms(SPLIT_WAIT_MS);
         let address = &learner.address;
-        while Instant::now() < deadline && !self.node.has_stopped() {
+        while !deadline.has_passed() && !self.node.has_stopped() {
             let remote = self
                 .node
                 .rpc()
@@ -291,9 +300,9 @@ impl Splits {
 
     /// Waits for the new group's first leader, so that this node's next redirects and topology replies include it.
     async fn wait_for_new_group_leader(self: &Rc<Self>, id: u16) {
-        let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
+        let deadline = Deadline::in_ms(SPLIT_WAIT_MS);
         while self.node.leader_of(id).is_none()
-            && Instant::now() < deadline
+            && !deadline.has_passed()
             && !self.node.has_stopped()
         {
             rt::sleep(POLL_INTERVAL).await;
@@ -402,6 +411,7 @@ fn median_slot(weights: &[u64], slots: &SlotSet) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::slot::SLOTS;
 
     #[test]
     fn median_slot_divides_the_data_most_evenly() {

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::retry::Deadline;
 use crate::base::slot::Placement;
 use crate::command::cross_group::is_divisible;
 use crate::command::wait_parts::can_run_as_parts;
@@ -153,7 +154,7 @@ impl Splits {
         is_leaving: bool,
     ) -> Result<Option<String>, MembershipChangeError> {
         let address = address_of(member);
-        let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
+        let deadline = Deadline::in_ms(SPLIT_WAIT_MS);
         loop {
             let call = self.node.call_node(
                 &address,
@@ -169,7 +170,7 @@ impl Splits {
                     let reason = String::from_utf8_lossy(reason);
                     return Ok(Some(format!("{} {reason}", address.client())));
                 }
-                None if is_leaving && Instant::now() < deadline => rt::sleep(POLL_INTERVAL).await,
+                None if is_leaving && !deadline.has_passed() => rt::sleep(POLL_INTERVAL).await,
                 None if is_leaving => {
                     return retryable_error(format!("{} does not answer", address.client()));
                 }

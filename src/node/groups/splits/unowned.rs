@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SLOT_CLEANUP_POLL_MS, SPLIT_WAIT_MS};
+use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, DROP_UNOWNED_KEYS_ID, FINISH_KEY_DROP_ID};
@@ -92,8 +93,8 @@ impl UnownedKeys {
             }
             rt::sleep(DROP_POLL_INTERVAL).await;
         }
-        let deadline = Instant::now() + started.elapsed().max(Duration::from_millis(SPLIT_WAIT_MS));
-        while Instant::now() < deadline && self.is_any_member_dropping_keys(slots).await {
+        let deadline = Deadline::in_ms(SPLIT_WAIT_MS.max(started.elapsed().as_millis() as u64));
+        while !deadline.has_passed() && self.is_any_member_dropping_keys(slots).await {
             self.node.check_still_leader(term)?;
             rt::sleep(DROP_POLL_INTERVAL).await;
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::Transactions;
+use super::commit::{AbortCause, Action, Commit, StepResult};
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
@@ -14,12 +15,13 @@ use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS,
     LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX,
 };
+use crate::base::retry::{Backoff, Deadline};
 use crate::catalog::Attempt;
 use crate::command::cross_group::{
-    COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, MISROUTED_REPLY, PREPARE_ID, Part,
-    key_slots,
+    COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part, key_slots,
 };
 use crate::command::{EXEC_ID, decode_queued_command, mutation};
+use crate::net::resp::Failure;
 use crate::net::resp::{Error, Protocol, Token, is_null_reply, parse_int};
 use crate::node::groups::ForwardedCommandReply;
 use crate::rt;
@@ -31,7 +33,7 @@ const REPLY_LOST_MESSAGE: &str =
     "the command has committed, but one of its groups has not confirmed its part";
 
 /// Why an attempt has no result.
-enum Failure {
+enum Interruption {
     /// Nothing has run, and the next attempt may succeed.
     Retry,
     /// The client gets this reply: an error, or null for a condition that does not hold.
@@ -44,8 +46,8 @@ struct Coordinator<'g> {
     durability: Durability,
     /// See [`Forwarder::push`](crate::node::groups::Forwarder::push).
     is_overdue: bool,
-    /// No further attempt begins after this time, on the monotonic clock.
-    deadline_ms: u64,
+    /// No further attempt begins after it.
+    deadline: Deadline,
     lock_timeout_ms: u64,
     optimistic_read_count: usize,
 }
@@ -62,9 +64,9 @@ impl Transactions {
             caller: request.caller,
             durability: request.durability,
             is_overdue,
-            deadline_ms: clock::monotonic_ms()
-                + self.node.rpc().sequencer.no_quorum_timeout().0
-                + transfer_ms,
+            deadline: Deadline::in_ms(
+                self.node.rpc().sequencer.no_quorum_timeout().0 + transfer_ms,
+            ),
             lock_timeout_ms: LOCK_TIMEOUT_MS + transfer_ms,
             optimistic_read_count: 0,
         };
@@ -101,11 +103,11 @@ fn take_int(replies: &mut &[u8]) -> Option<i64> {
 }
 
 /// Passes the reply to a step on if that step has succeeded.
-fn check(reply: ForwardedCommandReply) -> Result<ForwardedCommandReply, Failure> {
-    match reply.result.as_deref() {
-        Ok(MISROUTED_REPLY) => Err(Failure::Retry),
-        Ok(bytes) if !bytes.starts_with(b"-") && !is_null_reply(bytes) => Ok(reply),
-        Ok(_) | Err(_) => Err(Failure::Reply(reply)),
+fn check(reply: ForwardedCommandReply) -> Result<ForwardedCommandReply, Interruption> {
+    match StepResult::of(&reply) {
+        StepResult::Replies | StepResult::Number(_) => Ok(reply),
+        StepResult::Misrouted => Err(Interruption::Retry),
+        StepResult::Rejected | StepResult::Unknown { .. } => Err(Interruption::Reply(reply)),
     }
 }
 
@@ -119,26 +121,29 @@ impl Coordinator<'_> {
             // The ACL has denied all queued commands at `EXEC`, so any group can reply.
             slots.push(0);
         }
-        let mut backoff_ms = 0;
+        let mut backoff = Backoff::new(
+            self.deadline,
+            FORWARD_BACKOFF_MS_MIN,
+            FORWARD_BACKOFF_MS_MAX,
+        );
         loop {
             match self.attempt(request, &slots).await {
-                Err(Failure::Reply(reply))
+                Err(Interruption::Reply(reply))
                     if spec.id == EXEC_ID && reply.bytes().starts_with(b"-OOM ") =>
                 {
                     return self.error(Error::OUT_OF_MEMORY.discarding_transaction());
                 }
-                Ok(reply) | Err(Failure::Reply(reply)) => return reply,
-                Err(Failure::Retry) if backoff_ms == 0 => {}
-                Err(Failure::Retry) if clock::monotonic_ms() > self.deadline_ms => {
-                    return self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE));
-                }
-                Err(Failure::Retry) => rt::sleep(Duration::from_millis(backoff_ms)).await,
+                Ok(reply) | Err(Interruption::Reply(reply)) => return reply,
+                Err(Interruption::Retry) => match backoff.next_delay(clock::monotonic_ms()) {
+                    Some(Duration::ZERO) => {}
+                    Some(delay) => rt::sleep(delay).await,
+                    None => return self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)),
+                },
             }
-            backoff_ms = (2 * backoff_ms).clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
         }
     }
 
-    fn error(&self, error: impl Into<crate::net::resp::Failure>) -> ForwardedCommandReply {
+    fn error(&self, error: impl Into<Failure>) -> ForwardedCommandReply {
         ForwardedCommandReply::failed(self.caller, error)
     }
 
@@ -169,7 +174,7 @@ impl Coordinator<'_> {
         &mut self,
         request: &[u8],
         slots: &[u16],
-    ) -> Result<ForwardedCommandReply, Failure> {
+    ) -> Result<ForwardedCommandReply, Interruption> {
         let owner_of = |slot| self.transactions.node.map().owner_of(slot);
         let (first, last) = slots
             .iter()
@@ -199,7 +204,7 @@ impl Coordinator<'_> {
             self.optimistic_read_count += 1;
         }
         match self.commit(&division).await {
-            Err(Failure::Reply(reply))
+            Err(Interruption::Reply(reply))
                 if division.is_only_if_absent && is_null_reply(reply.bytes()) =>
             {
                 Ok(ForwardedCommandReply::new(
@@ -216,8 +221,8 @@ impl Coordinator<'_> {
     async fn read_optimistically(
         &self,
         division: &Division<'_>,
-    ) -> Result<Option<Vec<u8>>, Failure> {
-        let collect = async |is_first: bool| -> Result<Vec<ForwardedCommandReply>, Failure> {
+    ) -> Result<Option<Vec<u8>>, Interruption> {
+        let collect = async |is_first: bool| -> Result<Vec<ForwardedCommandReply>, Interruption> {
             let send = |part: &Part| {
                 self.send(
                     part.slots[0],
@@ -250,7 +255,7 @@ impl Coordinator<'_> {
     }
 
     /// Waits for the owner of `slot`, which is `group` unless the map is outdated.
-    async fn await_group(&self, group: u16, slot: u16) -> Result<(), Failure> {
+    async fn await_group(&self, group: u16, slot: u16) -> Result<(), Interruption> {
         let mut probe = Vec::new();
         mutation::write_slices(&mut probe, LIST_LOCKS_ID, mutation::NO_SINGLE_SLOT, 0, &[]);
         check(self.send(slot, probe, None).await)?;
@@ -260,7 +265,10 @@ impl Coordinator<'_> {
         Ok(())
     }
 
-    async fn commit(&mut self, division: &Division<'_>) -> Result<ForwardedCommandReply, Failure> {
+    async fn commit(
+        &mut self,
+        division: &Division<'_>,
+    ) -> Result<ForwardedCommandReply, Interruption> {
         let (mut participants, mut parts): (Vec<u16>, Vec<&Part>) = division.parts.iter().unzip();
         let (decider, last_part) = participants.pop().zip(parts.pop()).expect("several parts");
         let state = self.transactions;
@@ -268,7 +276,7 @@ impl Coordinator<'_> {
             .turns
             .wait(parts.iter().flat_map(|part| &part.slots).copied().collect())
             .await;
-        if clock::monotonic_ms() > self.deadline_ms {
+        if self.deadline.has_passed() {
             return Ok(self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)));
         }
         // Nothing is locked for a group that is known to be down.
@@ -279,7 +287,7 @@ impl Coordinator<'_> {
         {
             drop(turn);
             self.await_group(*group, part.slots[0]).await?;
-            return Err(Failure::Retry);
+            return Err(Interruption::Retry);
         }
         let attempt = Attempt {
             id: rand::random(),
@@ -290,25 +298,9 @@ impl Coordinator<'_> {
             participants,
             decider,
         };
-        self.prepare(division, &attempt, &parts).await?;
-        rt::failpoint("transaction-prepared");
-        let step = division.encode_step(DECIDE_ID, &attempt.to_bytes(), last_part);
         let decided = self
-            .send(last_part.slots[0], step, self.step_durability())
-            .await;
-        if decided.is_uncertain() {
-            // The participants will ask the decider.
-            return Err(Failure::Reply(decided));
-        }
-        if elements(decided.bytes()).is_none() {
-            self.finish_in_background(&attempt, &parts, false);
-            let epoch = take_int(&mut check(decided)?.bytes()).unwrap_or(0) as u64;
-            state.epoch.set(state.epoch.get().max(epoch));
-            if epoch <= attempt.epoch {
-                self.lock_timeout_ms *= 2;
-            }
-            return Err(Failure::Retry);
-        }
+            .prepare_and_decide(division, &attempt, &parts, last_part)
+            .await?;
         rt::failpoint("transaction-decided");
         self.is_overdue = false;
         let finish = |part: &&Part| {
@@ -331,33 +323,63 @@ impl Coordinator<'_> {
         Ok(reply)
     }
 
-    /// Locks the participants' slots in the order of the groups, which excludes deadlock. Unlocks them on a failure.
-    async fn prepare(
-        &self,
+    /// Returns the decider's reply if it has committed.
+    async fn prepare_and_decide(
+        &mut self,
         division: &Division<'_>,
         attempt: &Attempt,
         parts: &[&Part],
-    ) -> Result<(), Failure> {
-        for (index, part) in parts.iter().enumerate() {
-            let step = division.encode_step(PREPARE_ID, &attempt.to_bytes(), part);
-            let reply = self.send(part.slots[0], step, self.step_durability()).await;
-            if reply.is_uncertain() {
-                self.finish_in_background(attempt, &parts[..=index], false);
-                let group = attempt.participants[index];
-                return Err(match reply.has_timed_out {
-                    true => Failure::Reply(ForwardedCommandReply {
-                        has_timed_out: true,
-                        ..self.error(
-                            ErrorCode::ClusterDown.with(format!("group {group} does not respond")),
-                        )
-                    }),
-                    false => Failure::Retry,
-                });
-            }
-            check(reply)
-                .inspect_err(|_| self.finish_in_background(attempt, &parts[..index], false))?;
+        decider_part: &Part,
+    ) -> Result<ForwardedCommandReply, Interruption> {
+        let (mut commit, mut action) = Commit::start(parts.len());
+        let mut last_reply = ForwardedCommandReply::new(self.caller, Bytes::new());
+        loop {
+            let (id, part) = match action {
+                Action::Prepare(index) => (PREPARE_ID, parts[index]),
+                Action::Decide => {
+                    rt::failpoint("transaction-prepared");
+                    (DECIDE_ID, decider_part)
+                }
+                Action::Finish => return Ok(last_reply),
+                Action::LeaveToResolvers => return Err(Interruption::Reply(last_reply)),
+                Action::Abort {
+                    prepared_count,
+                    cause,
+                } => {
+                    self.finish_in_background(attempt, &parts[..prepared_count], false);
+                    return Err(self.on_abort(attempt, cause, last_reply));
+                }
+            };
+            let step = division.encode_step(id, &attempt.to_bytes(), part);
+            last_reply = self.send(part.slots[0], step, self.step_durability()).await;
+            action = commit.step(StepResult::of(&last_reply));
         }
-        Ok(())
+    }
+
+    fn on_abort(
+        &mut self,
+        attempt: &Attempt,
+        cause: AbortCause,
+        last_reply: ForwardedCommandReply,
+    ) -> Interruption {
+        match cause {
+            AbortCause::Transient => Interruption::Retry,
+            AbortCause::Rejected => Interruption::Reply(last_reply),
+            AbortCause::TooLate { epoch } => {
+                self.transactions.epoch.update(|known| known.max(epoch));
+                if epoch <= attempt.epoch {
+                    self.lock_timeout_ms *= 2;
+                }
+                Interruption::Retry
+            }
+            AbortCause::Unresponsive(index) => {
+                let message = format!("group {} does not respond", attempt.participants[index]);
+                Interruption::Reply(ForwardedCommandReply {
+                    has_timed_out: true,
+                    ..self.error(ErrorCode::ClusterDown.with(message))
+                })
+            }
+        }
     }
 
     /// If this fails, the participants' leaders end the locks.

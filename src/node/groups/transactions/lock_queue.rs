@@ -13,6 +13,7 @@ use crate::base::clock;
 use crate::base::limits::{
     FORWARD_BYTES_PER_MS, LOCK_DRAIN_MS, LOCK_WAITER_IDLE_MS, LOCK_WAITERS_MAX,
 };
+use crate::base::retry::Deadline;
 use crate::base::slot::SLOTS;
 use crate::base::slot_set::SlotSet;
 use crate::command::cross_group::{
@@ -213,14 +214,15 @@ impl Locks {
         }
         // This empty write follows every `__prepare` that was admitted before.
         self.node.run_internal_command(FORGET_ID, &[b""]).await?;
-        let (deadline_ms, wanted) = (clock::monotonic_ms() + LOCK_DRAIN_MS, slots.to_string());
+        let deadline = Deadline::in_ms(LOCK_DRAIN_MS);
+        let wanted = slots.to_string();
         while self
             .node
             .run_internal_command(LIST_LOCKS_ID, &[wanted.as_bytes()])
             .await?
             != Reply::Bytes(Default::default())
         {
-            if clock::monotonic_ms() > deadline_ms {
+            if deadline.has_passed() {
                 return retryable_error(LOCKED_REASON);
             }
             rt::sleep(CONDITION_POLL_INTERVAL).await;

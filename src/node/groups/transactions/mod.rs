@@ -4,11 +4,13 @@
 //! | file | runs on | what it does |
 //! |---|---|---|
 //! | `pipeline` | the client's node | orders and merges each connection's requests |
+//! | `commit` | the client's node | decides the next step of an attempt, without I/O |
 //! | `coordinator` | the client's node | sends the steps through the forwarder |
 //! | `turns` | the client's node | lets one of its transactions at a time compete for a slot |
 //! | `lock_queue` | each leader | keeps new locks from starving waiting commands, splits and moves |
 //! | `resolver` | each leader | ends the locks whose coordinator is silent, and drops the decisions that nobody needs |
 
+mod commit;
 mod coordinator;
 mod lock_queue;
 mod pipeline;

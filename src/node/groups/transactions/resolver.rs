@@ -19,6 +19,7 @@ use crate::catalog::{Attempt, AttemptId, Decision};
 use crate::command::cross_group::{FORGET_ID, LIST_LOCKS_ID, RESOLVE_ID};
 use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
+use crate::node::groups::leader_calls::LeaderRequest;
 use crate::node::groups::leader_calls::Request;
 use crate::node::order::remote::{RemoteRequest, decode_replies};
 use crate::rt;
@@ -213,12 +214,11 @@ impl Resolver {
         group: u16,
         id: &AttemptId,
     ) -> Option<Bytes> {
-        let request = Request::to_leader("resolved", &[&u128::from_le_bytes(*id)]);
+        let request = LeaderRequest::Resolved(*id).into();
         self.fetch_string(group, request).await.map(Bytes::from)
     }
 
-    pub async fn serve_resolved_reply(&self, id: &str) -> Option<Bytes> {
-        let id = id.parse::<u128>().ok()?.to_le_bytes();
+    pub async fn serve_resolved_reply(&self, id: AttemptId) -> Option<Bytes> {
         let (_, reply) = self.state.borrow_mut().replies.remove(&id)?;
         self.node.unless_stopped(reply).await?
     }
