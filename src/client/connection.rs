@@ -25,6 +25,7 @@ use crate::net::resp::{
     Args, Failure, Protocol, Reply, encode, encode_bulk, encode_unavailable, is_tagged, parse_int,
 };
 use crate::psync;
+use crate::shard::connection_order::{ConnectionOrder, InFlight};
 use crate::shard::{Caller, DEMOTED_TO_REPLICA_ERROR};
 
 use super::backlog::Backlog;
@@ -137,6 +138,7 @@ pub struct Client {
     /// The application has dropped its in-process call of `WAIT`.
     pub has_dropped_wait: bool,
     pub forwarding: ForwardingState,
+    pub order: ConnectionOrder,
     /// The client was unblocked with an error because `REPLICAOF` made the cluster a replica. As in Redis, the
     /// connection closes after that reply.
     pub was_unblocked_by_replicaof: bool,
@@ -680,10 +682,6 @@ impl Client {
         self.ordered_in_flight > 0
     }
 
-    pub fn has_one_request_in_flight(&self) -> bool {
-        self.ordered_in_flight + self.remote_in_flight == 1
-    }
-
     /// Whether an ordered request may still be in a batch, so that a read at the last applied log position would
     /// overtake it.
     #[inline]
@@ -691,12 +689,13 @@ impl Client {
         self.has_batched_request && self.has_ordered_request_in_flight()
     }
 
-    /// The number of the last local batch with a request of this client, unless all those requests have their replies.
     #[inline]
-    pub fn unanswered_batch(&self) -> Option<u64> {
-        let (batch, seq) = self.forwarding.last_batched;
-        (batch > 0 && self.has_ordered_request_in_flight() && !self.has_output_reply(seq))
-            .then_some(batch)
+    pub fn in_flight(&self) -> InFlight {
+        InFlight {
+            ordered: self.ordered_in_flight,
+            remote: self.remote_in_flight,
+            oldest_seq: self.oldest_seq,
+        }
     }
 
     /// Whether a remote request, such as a read on another core, is in flight.

@@ -3,14 +3,8 @@
 
 #[derive(Debug, Default)]
 pub struct ForwardingState {
-    /// How many times this group's slot range had changed when the client's last command was routed.
-    pub slot_change_count_when_routed: u32,
     /// Bytes forwarded since the client last had no command in flight.
     pub bytes: usize,
-    /// The requests in flight are over several slots.
-    pub spans_slots: bool,
-    /// The number of the last local batch with a request of this client, and the reply slot of that request.
-    pub last_batched: (u64, u32),
     /// For `WAIT`: the id of each other group that the client has written to, with an index in that group's log at or
     /// after the client's last write.
     pub write_positions: Vec<(u16, u64)>,

@@ -37,6 +37,7 @@
 mod all_shards;
 mod blocking;
 mod catalog;
+pub mod connection_order;
 mod cross_shard;
 mod delivery;
 mod digests;
@@ -61,6 +62,7 @@ mod worklist;
 pub(crate) mod tests;
 
 pub use blocking::wait_deadline_ms;
+pub use connection_order::Handback;
 pub use delivery::{
     BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, OnLock,
     PART_CLIENT_BIT, POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS,
@@ -70,7 +72,7 @@ pub use digests::CATALOG_DB;
 pub use execute::Host;
 pub use install::InstallStep;
 pub use loan::{Loan, LoanId, ShardMessage};
-pub use ownership::{ForwardedCommand, Handback, RemoteWait};
+pub use ownership::{ForwardedCommand, RemoteWait};
 pub use plan::{Plan, PlanOptions};
 pub use router::{Fences, Router};
 pub use snapshot::SnapshotStep;

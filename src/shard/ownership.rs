@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use super::connection_order::Handback;
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
 use crate::catalog::Catalog;
@@ -51,22 +52,6 @@ pub struct RemoteWait {
     pub is_likely_to_block: bool,
     /// The client has already waited on a shard, so a key of another type is no error any more.
     pub has_blocked: bool,
-}
-
-/// The group that declined a command, and its [pause count](crate::catalog::Catalog::pause_count) at that time.
-#[derive(Debug, Clone, Copy)]
-pub struct Handback {
-    pub group: u16,
-    pub pause_count: u64,
-}
-
-impl Handback {
-    pub fn new(catalog: &Catalog) -> Handback {
-        Handback {
-            group: catalog.group_id(),
-            pause_count: catalog.pause_count(),
-        }
-    }
 }
 
 /// Why a group does not run a command.
@@ -226,11 +211,12 @@ impl Shard {
             .is_some_and(|slot| self.catalog.owned_slots().contains(slot));
         // A command that is declined after a handover must queue behind those that were declined in its pause.
         let follows_pause = target.slot().is_some() && self.catalog.pause_count() > 0;
-        let may_return = match command.local_batch {
-            _ if target.needs_coordinator() => true,
-            Some(batch) if decline.is_locked && batch.on_lock == OnLock::Retry => false,
-            _ => is_owned || follows_pause || self.catalog.undecided_split().is_some(),
-        };
+        let may_serve_again = is_owned || follows_pause || self.catalog.undecided_split().is_some();
+        let on_lock = command
+            .local_batch
+            .map(|batch| batch.on_lock)
+            .filter(|_| decline.is_locked);
+        let may_return = Handback::is_needed(target, on_lock, may_serve_again);
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),
             false => ForwardedCommand {

@@ -10,6 +10,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, no_peer_port};
+use crate::shard::connection_order::ConnectionOrder;
 use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, OnLock, Shard};
 
 impl Engine {
@@ -41,7 +42,7 @@ impl Engine {
         let (spec, _, args) =
             decode_queued_command(command, &mut spans).expect("an encoded command");
         let placement = placement_in_scope(spec, args, true);
-        let may_be_overtaken = batch.on_lock != OnLock::Retry || placement.needs_coordinator();
+        let may_be_overtaken = Handback::is_needed(placement, Some(batch.on_lock), true);
         self.outbox.routing.forwards.push(ForwardedCommand {
             caller,
             placement,
@@ -131,8 +132,7 @@ impl Engine {
         }
     }
 
-    /// Takes the returned commands that end their connection's pipeline out of `replies`, and queues them again. No later
-    /// request can have run ahead of those. A command on several slots must not run ahead of an earlier one either.
+    /// Takes the returned commands that may be sent again out of `replies`, and queues them.
     #[cold]
     fn requeue_returned_commands(
         &mut self,
@@ -148,15 +148,16 @@ impl Engine {
                     .entry(one.caller.client)
                     .or_insert(client.seq_after_last_request())
                 && let Some(command) = one.returned_command.take_if(|command| {
-                    one.caller.seq.wrapping_add(1) == *end
-                        && (!command.placement.needs_coordinator()
-                            || client.has_one_request_in_flight())
+                    ConnectionOrder::may_requeue(
+                        one.caller.seq,
+                        command.placement,
+                        *end,
+                        client.in_flight(),
+                    )
                 })
             {
                 *end = one.caller.seq;
-                // Holds back new requests, even if this core has not seen the pause.
-                client.forwarding.slot_change_count_when_routed =
-                    routing.slot_change_count.wrapping_sub(1);
+                client.order.on_requeued(routing.slot_change_count);
                 if command.placement.needs_coordinator() {
                     client.start_blocking_command(0);
                 }

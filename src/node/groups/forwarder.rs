@@ -30,8 +30,9 @@ use crate::net::resp::{Failure, encode_error, into_result};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
-use crate::node::order::sender::{Call, CallItem, ConnectionId, ItemResult, Sender, connection};
+use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::node::order::timeouts::NoQuorumTimeout;
+use crate::shard::connection_order::{ConnectionId, connection};
 use crate::shard::{Caller, ForwardedCommand, Handback};
 
 const OVERTAKEN_MESSAGE: &str =
@@ -211,12 +212,11 @@ impl QueuedCommand {
         }
     }
 
-    /// Whether the group that declined the command has served its slot since, so that a later command of the connection
-    /// may have run. `owner` serves the slot now.
+    /// See [`Handback::may_be_overtaken`].
     fn may_be_overtaken(&self, owner: u16, map: &GroupMap) -> bool {
-        let returned = self.forwarded_command.returned_by_group;
-        returned.is_some_and(|Handback { group, pause_count }| {
-            group == owner || map.local_pause_count(group) > Some(pause_count)
+        let handback = self.forwarded_command.returned_by_group;
+        handback.is_some_and(|handback| {
+            handback.may_be_overtaken(owner, map.local_pause_count(handback.group))
         })
     }
 

@@ -68,6 +68,8 @@ mod local_node;
 mod mirror;
 mod move_error;
 pub mod moves;
+#[cfg(test)]
+mod order_model_tests;
 mod parts;
 mod serve;
 mod splits;

@@ -18,13 +18,15 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::command::{by_id, mutation};
 use crate::node::raft_status::{RaftRole, RaftStatus};
+use crate::shard::connection_order::LaterWrites;
 use crate::shard::{BatchOrigin, Caller};
 
 use super::call_id::CallId;
 use super::output::{Outgoing, Output};
 use super::queue::{Batch, BatchQueue};
 use super::remote::{Outcome, RemoteReplies, RemoteRequest};
-use super::sender::{Call, CallItem, ItemResult, Sender, connection};
+use super::sender::{Call, CallItem, ItemResult, Sender};
+use crate::shard::connection_order::connection;
 
 /// A call that is ready to be sent. [`Proxy::request`] returns its commands.
 pub struct ProxyCall {
@@ -110,23 +112,16 @@ impl Proxy {
         let mut call = Call::new(leader);
         // Batches that were already proposed or forwarded must complete first. An earlier read of one of their
         // connections stays with them, because the leader would run it after their writes.
-        let sent = queue.iter_mut().filter(|batch| !batch.is_unsent());
-        let writers: HashSet<_> = sent
-            .flat_map(|batch| batch.origin.callers.iter().map(connection))
-            .collect();
+        let mut sent = LaterWrites::default();
+        for batch in queue.iter_mut().filter(|batch| !batch.is_unsent()) {
+            sent.add_batch(&batch.origin.callers);
+        }
         #[cfg(feature = "sim")]
-        let writers = match crate::rt::sim::has_bug(crate::rt::sim::Bug::ProxyReadPastWrite) {
-            true => HashSet::new(),
-            false => writers,
-        };
-        let may_proxy = |batch: &&mut Batch| {
-            batch.is_unsent()
-                && !batch
-                    .origin
-                    .callers
-                    .iter()
-                    .any(|caller| writers.contains(&connection(caller)))
-        };
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ProxyReadPastWrite) {
+            sent = LaterWrites::default();
+        }
+        let may_proxy =
+            |batch: &&mut Batch| batch.is_unsent() && !sent.follows_any(&batch.origin.callers);
         for batch in queue.iter_mut().take_while(may_proxy) {
             let proxied = ProxiedBatch {
                 number: batch.number,

@@ -14,12 +14,13 @@ use bytes::Bytes;
 use crate::base::clock;
 use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
+use crate::shard::connection_order::LaterWrites;
 
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 use super::read_index::ReadIndex;
 use super::renewals::SlotFilter;
-use super::sender::connection;
 use super::submission::Submission;
+use crate::shard::connection_order::connection;
 
 /// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
 /// reads.
@@ -517,15 +518,13 @@ impl BatchQueue {
 
     /// Whether a connection with a read in `reads` has a later write that was sent to the leader.
     fn is_followed_by_sent_write(&self, reads: &Batch) -> bool {
-        let is_candidate =
-            |batch: &&Batch| batch.origin.core == reads.origin.core && !batch.is_unsent();
-        let mut sent = self.batches.iter().filter(is_candidate).peekable();
-        if sent.peek().is_none() {
-            return false;
+        let mut writes = LaterWrites::default();
+        for batch in &self.batches {
+            if batch.origin.core == reads.origin.core && !batch.is_unsent() {
+                writes.add(&batch.origin.callers);
+            }
         }
-        let readers: foldhash::HashSet<_> = reads.origin.callers.iter().map(connection).collect();
-        sent.flat_map(|batch| &batch.origin.callers)
-            .any(|caller| !caller.is_read && readers.contains(&connection(caller)))
+        writes.follows_any(&reads.origin.callers)
     }
 
     /// Pops the batch that [`BatchQueue::runnable_reads`] has returned.
@@ -647,18 +646,17 @@ impl BatchQueue {
         if !self.batches.iter().any(&must_fail) {
             return;
         }
-        let (mut later_writers, mut removed) = (HashSet::new(), Vec::new());
+        let mut later_writes = LaterWrites::default();
+        let mut removed = Vec::new();
         for batch in std::mem::take(&mut self.batches).into_iter().rev() {
             #[cfg(feature = "sim")]
             if crate::rt::sim::has_bug(crate::rt::sim::Bug::KeepReadBeforeUncertainWrite) {
-                later_writers.clear();
+                later_writes = LaterWrites::default();
             }
             let callers = &batch.origin.callers;
-            let writes_later = |caller| later_writers.contains(&connection(caller));
-            if must_fail(&batch) || batch.is_read_only() && callers.iter().any(writes_later) {
+            if must_fail(&batch) || batch.is_read_only() && later_writes.follows_any(callers) {
                 if !batch.is_unsent() {
-                    let writers = callers.iter().filter(|caller| !caller.is_read);
-                    later_writers.extend(writers.map(connection));
+                    later_writes.add(callers);
                 }
                 removed.push(batch);
             } else {

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use crate::base::config::Durability;
 use crate::base::limits::{DEPOSED_LEADER_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::shard::Caller;
+use crate::shard::connection_order::{ConnectionId, LaterWrites, connection};
 
 use super::call_id::CallId;
 use super::remote::{Outcome, RemoteReplies, RemoteRequest, decode_reply};
@@ -48,13 +49,6 @@ pub enum ItemResult<'a> {
     Retry,
     /// The item's clients must get `-UNCERTAIN`.
     Uncertain,
-}
-
-/// Identifies a client connection by its core and its id on that core.
-pub type ConnectionId = (usize, u64);
-
-pub fn connection(caller: &Caller) -> ConnectionId {
-    (caller.origin(), caller.client)
 }
 
 /// The items of one RPC. `Target` identifies the leader that it goes to.
@@ -141,15 +135,7 @@ impl<Target, Item: CallItem> Call<Target, Item> {
 
     /// For each item, whether it may be sent again although the call may have run.
     fn retryable_items(&self) -> Vec<bool> {
-        let mut later_writers = HashSet::new();
-        let mut retryable = vec![false; self.items.len()];
-        for (item, is_retryable) in self.items.iter().zip(&mut retryable).rev() {
-            let writers = item.callers().iter().filter(|caller| !caller.is_read);
-            later_writers.extend(writers.map(connection));
-            let mut connections = item.callers().iter().map(connection);
-            *is_retryable = !connections.any(|id| later_writers.contains(&id));
-        }
-        retryable
+        LaterWrites::retryable_items(self.items.iter().map(Item::callers))
     }
 }
 

@@ -82,6 +82,8 @@ use super::timeouts::{NoQuorumTimeout, Timeouts};
 
 mod calls;
 #[cfg(test)]
+mod connection_model_tests;
+#[cfg(test)]
 mod model_tests;
 mod reads;
 #[cfg(test)]

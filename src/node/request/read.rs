@@ -287,7 +287,7 @@ impl Engine {
             false => client.reserve_immediate_read(),
         };
         if after_batch {
-            client.forwarding.last_batched = (self.writes.batch_number(), seq);
+            client.order.on_batched(self.writes.batch_number(), seq);
         }
         (self.ordered_read_caller(client, id, seq), after_batch)
     }

@@ -69,19 +69,13 @@ impl Engine {
         served.is_none_or(|served| target != Placement::FirstGroup && served.can_run(target))
     }
 
-    /// Whether a command for `target` must wait for its connection's commands in flight. Those may be rerouted if the
-    /// group's slots have changed since, and commands over several slots keep their order only among themselves.
+    /// Whether a command for `target` must wait for its connection's commands in flight.
     #[inline]
     pub(super) fn could_overtake(&self, client: &mut Client, target: Placement) -> bool {
-        let slot_changes = self.outbox.routing.slot_change_count;
-        if client.forwarding.slot_change_count_when_routed != slot_changes
-            && (client.has_ordered_request_in_flight() || client.has_remote_request_in_flight())
-        {
-            return true;
-        }
-        client.forwarding.slot_change_count_when_routed = slot_changes;
-        client.forwarding.spans_slots &= client.has_ordered_request_in_flight();
-        client.forwarding.spans_slots && target != Placement::SeveralSlots
+        let in_flight = client.in_flight();
+        !client
+            .order
+            .may_route(target, self.outbox.routing.slot_change_count, in_flight)
     }
 
     /// The error, such as `MOVED`, for a command that this group cannot run; `None` if the command should be forwarded.
@@ -107,12 +101,9 @@ impl Engine {
         if !client.has_ordered_request_in_flight() {
             client.forwarding.bytes = 0;
         }
-        client.has_remote_request_in_flight()
+        !client.order.may_forward(target, client.in_flight())
             || !client.read_window.has_capacity()
             || client.forwarding.bytes > FORWARD_BYTES_PER_CLIENT_MAX
-            || (target.runs_alone()
-                || target == Placement::SeveralSlots && !client.forwarding.spans_slots)
-                && client.has_ordered_request_in_flight()
     }
 
     fn route_to_other_group(
@@ -235,7 +226,7 @@ impl Engine {
             client.start_blocking_command(0);
         }
         client.forwarding.bytes += command.len();
-        client.forwarding.spans_slots |= target == Placement::SeveralSlots;
+        client.order.on_forwarded(target);
         self.outbox.routing.forwards.push(ForwardedCommand {
             caller,
             placement: target,

@@ -593,7 +593,7 @@ impl Engine {
             };
             let placement = Placement::Slot(slot_of(key));
             if self.runs_in_local_group(placement) {
-                client.forwarding.last_batched = (self.writes.batch_number(), seq);
+                client.order.on_batched(self.writes.batch_number(), seq);
                 self.writes.push_read(caller, after, write);
                 continue;
             }

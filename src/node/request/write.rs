@@ -106,7 +106,7 @@ impl Engine {
     ) -> Option<(Caller, bool)> {
         // A request must join the batch that `must_wait_for_earlier_batch` has checked.
         if self.writes.would_overflow(args.wire_len())
-            && !(self.outbox.routing.expects_locks && client.unanswered_batch().is_some())
+            && self.may_join_batch(client, self.writes.batch_number() + 1)
         {
             self.submit_batch();
         }
@@ -120,7 +120,7 @@ impl Engine {
             true => client.reserve_reply_held_for_all_voters(),
             false => client.reserve_ordered_reply(),
         };
-        client.forwarding.last_batched = (client.last_write_batch, seq);
+        client.order.on_batched(client.last_write_batch, seq);
         let caller = Caller {
             is_read: false,
             is_ordered: true,
@@ -164,23 +164,27 @@ impl Engine {
         level == Durability::All && self.status.raft.role != RaftRole::Standalone
     }
 
-    /// Whether a request for the local group must wait for its connection's earlier ones. Where slots can be locked, a
-    /// connection has requests in one batch at a time: a lock could end between two, and the second would overtake the
-    /// commands that were declined in the first.
+    /// Whether a request for the local group must wait for its connection's requests in an earlier batch.
     #[inline]
     pub(super) fn must_wait_for_earlier_batch(
         &self,
         client: &Client,
         (writes, durability): (bool, Option<Durability>),
     ) -> bool {
-        self.outbox.routing.expects_locks
-            && client.unanswered_batch().is_some_and(|batch| {
-                batch != self.writes.batch_number()
-                    || self.writes.would_overflow(0)
-                    || writes
-                        && self.needs_all_voters(self.keyspace_write_durability(durability))
-                            != self.writes.requires_all_voters()
-            })
+        if !self.outbox.routing.expects_locks {
+            return false;
+        }
+        let starts_batch = self.writes.would_overflow(0)
+            || writes
+                && self.needs_all_voters(self.keyspace_write_durability(durability))
+                    != self.writes.requires_all_voters();
+        !self.may_join_batch(client, self.writes.batch_number() + u64::from(starts_batch))
+    }
+
+    #[inline]
+    fn may_join_batch(&self, client: &Client, number: u64) -> bool {
+        !self.outbox.routing.expects_locks
+            || client.order.may_join_batch(number, client.in_flight())
     }
 
     /// Starts a new batch, whose replies are held until every voter has it if `needs_all_voters` is set. Writes at

@@ -9,9 +9,9 @@ use crate::command::mutation::{self, MutationHeader};
 use crate::command::{EXEC_ID, MultiShardKind, by_id};
 use crate::net::resp::reply_len;
 use crate::node::groups::ForwardedCommandReply;
-use crate::node::order::sender::{ConnectionId, connection};
 use crate::rt;
 use crate::shard::ForwardedCommand;
+use crate::shard::connection_order::{ConnectionId, connection};
 
 use super::Transactions;
 use super::coordinator::elements;
