@@ -1,7 +1,7 @@
 //! A client's *backlog*: the requests that it has sent, and that wait behind its requests in flight.
 //!
 //! When one of those fails for lack of a quorum, the backlog has waited too, and is *overdue*. Its requests that need
-//! the missing quorum fail at once, instead of waiting for another timeout (`node::event_loop::overdue`).
+//! the missing quorum fail at once, instead of waiting for another timeout (`node::core::overdue`).
 
 use crate::base::clock;
 use crate::base::limits::OVERDUE_BACKLOG_MS;

@@ -83,3 +83,21 @@ fn function_name(line: &str) -> Option<&str> {
     let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
     Some(&rest[..end])
 }
+
+/// Types that could reach all of a node's state, with the most files that may add methods to them. New state gets a type
+/// of its own, and a handler takes only what it uses.
+const IMPL_FILES_MAX: &[(&str, usize)] = &[("Engine", 18), ("Groups", 3)];
+
+#[test]
+fn central_types_are_implemented_in_few_files() {
+    for (name, files_max) in IMPL_FILES_MAX {
+        let header = format!("impl {name} {{");
+        let mut files = sources("src/node");
+        files.retain(|file| file.non_test_code_lines().any(|(_, line)| line == header));
+        let paths = Vec::from_iter(files.iter().map(|file| &file.path));
+        assert!(
+            (1..=*files_max).contains(&paths.len()),
+            "`{header}` is in {paths:#?}"
+        );
+    }
+}

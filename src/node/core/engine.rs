@@ -11,6 +11,9 @@ use std::sync::Arc;
 
 use crossbeam::channel::Sender;
 
+use super::checkpoint::CheckpointWork;
+use super::overdue::OverdueRequests;
+use super::settle_pops::PopSettler;
 use crate::base::clock;
 use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
 use crate::base::error::{ErrorCode, REMOVED_MESSAGE};
@@ -131,12 +134,7 @@ pub struct DeferredWork {
     pub are_waiters_backing_off: bool,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,
-    /// A task is waiting for the next chunk of the checkpoint that this core's shard is installing.
-    pub is_waiting_for_checkpoint_chunk: Rc<Cell<bool>>,
-    /// A task is waiting for the checkpoint writer to accept more chunks.
-    pub is_waiting_for_checkpoint_writer: Rc<Cell<bool>>,
-    /// The serialization speed at which most slices of a snapshot keep to `checkpoint-slice-us`.
-    pub snapshot_bytes_per_us: Option<usize>,
+    pub checkpoint: CheckpointWork,
 }
 
 /// A `CLIENT UNBLOCK` for a connection of this core.
@@ -149,24 +147,6 @@ pub struct PendingUnblock {
     pub requester: (usize, u64),
     /// The monotonic time until which it may wait for the connection to block.
     pub until_ms: u64,
-}
-
-/// Which of the requests that this core submits have already waited for a quorum: see `event_loop::overdue`.
-#[derive(Default)]
-pub struct OverdueRequests {
-    /// Those of the client that is being dispatched.
-    pub is_dispatching: bool,
-    /// All, until this monotonic time: every client had to wait, because the core was at its limit of bytes in flight.
-    pub all_until_ms: Option<u64>,
-}
-
-impl OverdueRequests {
-    #[inline]
-    fn is_batch_overdue(&mut self) -> bool {
-        self.all_until_ms
-            .take_if(|until_ms| clock::monotonic_ms() > *until_ms);
-        self.is_dispatching || self.all_until_ms.is_some()
-    }
 }
 
 /// When a leader's shard looks for unconfirmed pops. Times are on the monotonic clock.
@@ -542,7 +522,7 @@ impl Engine {
     /// Submits the iteration's batch of writes, and the reads that must run in log order, to the Raft core.
     pub(in crate::node) fn submit_batch(&mut self) {
         if self.outbox.pops.settlements.has_pending(Verdict::Confirm) {
-            self.add_due_confirmations();
+            self.pop_settler().add_due_confirmations();
         }
         if self.writes.is_empty() {
             return;
@@ -581,6 +561,18 @@ impl Engine {
                     .mesh
                     .send(self.layout.raft_core, message);
             }
+        }
+    }
+
+    #[inline]
+    pub(in crate::node) fn pop_settler(&mut self) -> PopSettler<'_> {
+        PopSettler {
+            core: self.core,
+            catalog: &self.catalog,
+            default_durability: self.default_guarantees.durability,
+            settlements: &mut self.outbox.pops.settlements,
+            writes: &mut self.writes,
+            routing: &mut self.outbox.routing,
         }
     }
 }

@@ -5,6 +5,7 @@
 pub mod admission;
 pub mod auth_throttle;
 pub mod busy_core;
+pub mod checkpoint;
 pub mod command_log;
 pub mod engine;
 pub mod event;
@@ -16,6 +17,7 @@ pub mod message;
 pub mod monitors;
 pub mod oom;
 pub mod outbox;
+mod overdue;
 pub mod pop_tracker;
 pub mod routing_state;
 pub mod scatter_gather;

@@ -240,6 +240,10 @@ impl Outboxes {
         self.mailbox.send(core, message);
     }
 
+    pub fn send_to_raft_core(&mut self, message: Message) {
+        self.send(self.layout.raft_core, message);
+    }
+
     /// Whether pub/sub, `MONITOR` or tracking has pending output or cleanup.
     pub fn has_messages(&self) -> bool {
         self.pubsub.has_work() || self.monitors.has_lines(self.core) || self.tracking.has_work()

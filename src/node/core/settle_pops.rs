@@ -1,61 +1,65 @@
 //! Adds this core's verdicts on pops (`pop_tracker/`) to its writes.
 
+use super::pop_tracker::Settlements;
+use super::routing_state::RoutingState;
+use super::writes::WriteBatcher;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::limits::{
     ConfirmationDelays, DEFAULT_CONFIRMATION_DELAYS, REDELIVERY_CONFIRMATION_DELAYS,
 };
 use crate::base::slot::{Placement, SLOTS};
+use crate::catalog::Catalog;
 use crate::shard::ForwardedCommand;
 
 use super::engine::Engine;
 use super::pop_tracker::{SettlementWrite, Verdict};
 
-impl Engine {
+/// The parts of a core's state that settling pops needs.
+pub(in crate::node) struct PopSettler<'e> {
+    pub(super) core: usize,
+    pub(super) catalog: &'e Catalog,
+    pub(super) default_durability: Durability,
+    pub(super) settlements: &'e mut Settlements,
+    pub(super) writes: &'e mut WriteBatcher,
+    pub(super) routing: &'e mut RoutingState,
+}
+
+impl PopSettler<'_> {
     /// Adds the confirmations of pops to this iteration's writes, if they are due.
     #[inline(never)]
     pub(super) fn add_due_confirmations(&mut self) {
         if self.writes.requires_all_voters() && self.writes.has_writes() {
             return;
         }
-        let has_writes = self.writes.has_writes() || !self.outbox.routing.forwards.is_empty();
+        let has_writes = self.writes.has_writes() || !self.routing.forwards.is_empty();
         if has_writes && self.is_confirmation_due(|delays| delays.with_writes_ms) {
             self.push_settlements(Verdict::Confirm);
         }
     }
 
     /// Whether the delivered pops are large, or the oldest has waited for the delay that `delay_ms` selects.
-    pub(in crate::node) fn is_confirmation_due(
-        &self,
-        delay_ms: fn(ConfirmationDelays) -> u64,
-    ) -> bool {
+    pub fn is_confirmation_due(&self, delay_ms: fn(ConfirmationDelays) -> u64) -> bool {
         let delays = match self.catalog.redelivers_pops() {
             true => REDELIVERY_CONFIRMATION_DELAYS,
             false => DEFAULT_CONFIRMATION_DELAYS,
         };
-        let settlements = &self.outbox.pops.settlements;
+        let settlements = &self.settlements;
         let is_due = |since_ms| since_ms + delay_ms(delays) <= clock::monotonic_ms();
         settlements.is_confirmation_urgent()
             || settlements.oldest_delivered_ms().is_some_and(is_due)
     }
 
-    /// Submits the pending verdicts of one kind as a batch of their own.
-    pub(in crate::node) fn submit_settlements(&mut self, verdict: Verdict) {
-        self.submit_batch();
-        self.push_settlements(verdict);
-        self.submit_batch();
-    }
-
     /// Whether a write that settles pops must be on disk before it counts as done. It never waits for every voter.
-    pub(in crate::node) fn syncs_settlements(&self) -> bool {
-        let level = self.default_guarantees.durability;
+    pub fn syncs_settlements(&self) -> bool {
+        let level = self.default_durability;
         level.max(self.catalog.min_durability()) >= Durability::High
     }
 
     /// Adds the pending verdicts of one kind to the current batch, or forwards them to the Raft groups of their keys.
-    fn push_settlements(&mut self, verdict: Verdict) {
+    pub fn push_settlements(&mut self, verdict: Verdict) {
         let sync = self.syncs_settlements();
-        let routing = &mut self.outbox.routing;
+        let routing = &mut *self.routing;
         let (served, routes) = (routing.slots.as_ref(), &routing.routes);
         let is_local = |slot| served.is_none_or(|served| served.slots.contains(slot));
         // A write names the first and the last slot of its pops, so it must keep to one range.
@@ -70,7 +74,7 @@ impl Engine {
             true => local_range(slot),
             false => Some(SLOTS as u16 + routes.range_start(slot).unwrap_or(slot)),
         };
-        let settlements = &mut self.outbox.pops.settlements;
+        let settlements = &mut self.settlements;
         for write in settlements.take_writes(verdict, self.core, group_of) {
             let SettlementWrite {
                 caller,

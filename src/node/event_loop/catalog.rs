@@ -16,6 +16,7 @@ use crate::net::resp::{Error, encode_error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::order::submission::internal_caller;
+use crate::node::request::witness::subscribers_refused_by_cluster;
 use crate::shard::{UnblockReason, WaiterId};
 
 const WRONG_PASSWORD: Error =
@@ -153,7 +154,12 @@ impl Engine {
             self.update_users(clients);
         }
         if self.admission.is_witness() {
-            for id in self.subscribers_refused_by_cluster(clients) {
+            for id in subscribers_refused_by_cluster(
+                &self.cluster_users,
+                &mut self.checked_cluster_users,
+                &self.outbox.pubsub,
+                clients,
+            ) {
                 self.disconnect(id, clients);
             }
         }

@@ -17,6 +17,7 @@ use crate::command::session::Session;
 use crate::node::cluster::referral::HandoffTargets;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
+use crate::node::request::maintenance::can_hand_off;
 use crate::node::request::maintenance::{Destination, choose_destination, push_moving};
 use crate::rt::Parker;
 
@@ -133,7 +134,7 @@ impl Handoff {
             if session.has_been_sent_moving() {
                 self.last_notified_ms = Some(now_ms);
                 is_waiting = true;
-            } else if engine.can_hand_off(session) {
+            } else if can_hand_off(session, &engine.admission, &engine.sentinel_clients) {
                 self.shared.needs_targets.store(true, Ordering::Relaxed);
                 let Some(targets) = &targets else {
                     is_waiting = true;

@@ -21,8 +21,10 @@ use crate::node::groups::events::EventKind;
 use crate::node::order::proxy::{ProxyReplies, commands_with_callers};
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
+use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::NodeStatus;
+use crate::node::request::waiting::retry_deferred_unblocks;
 use crate::shard::{
     BatchOrigin, Caller, Delivery, Host, REMOTE_ORIGIN_CORE, Shard, ShardMessage, UnblockReason,
 };
@@ -61,7 +63,7 @@ impl Engine {
         did_work |= self.resubmit_woken_waiters(clients);
         did_work |= self.rerun_scripts(clients);
         self.restart_handed_back_waits(clients);
-        self.retry_deferred_unblocks(clients);
+        retry_deferred_unblocks(self, clients);
         did_work |= self.deliver_push_messages(clients);
         self.poll_catalog();
         self.poll_users(clients);
@@ -518,7 +520,10 @@ impl Engine {
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         if !reads_continue {
-            self.mark_backlogs_overdue(batch, clients);
+            let timeout = NoQuorumTimeout(self.config.no_quorum_timeout_ms());
+            let has_capacity = self.has_capacity();
+            self.overdue
+                .on_batch_rejected(batch, timeout, has_capacity, clients);
         }
         let read_bytes = if reads_continue { batch.reads.len() } else { 0 };
         self.writes

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::client::Clients;
 use crate::node::core::engine::Engine;
+use crate::node::request::health::answer_info_requests;
 use crate::rt::{self, Parker};
 
 /// Interval of periodic work, such as expiry and idle timeouts.
@@ -111,7 +112,7 @@ impl EventLoop {
             core.tick_clients();
             core.with_clients(Engine::collect_counters);
             core.engine().tick();
-            core.with_clients(|engine, clients| engine.answer_info_requests(clients));
+            core.with_clients(|engine, clients| answer_info_requests(engine, clients));
             core.release_idle_memory();
         }
         // A proposal or a completed log write makes the Raft tasks runnable.

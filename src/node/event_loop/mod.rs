@@ -8,7 +8,6 @@
 mod apply_tests;
 mod boot;
 mod catalog;
-mod checkpoint;
 #[cfg(test)]
 mod engine_tests;
 mod frontend;
@@ -20,10 +19,8 @@ mod inbox;
 mod install_tests;
 mod iteration;
 mod main_task;
-mod overdue;
 mod pops;
 mod reclaim;
-mod scope_steps;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod simulated;

@@ -39,7 +39,10 @@ impl Engine {
     pub(super) fn tick_pops(&mut self) {
         self.deferred.are_waiters_backing_off = false;
         self.outbox.pops.settlements.retry_failed();
-        if self.is_confirmation_due(|delays| delays.alone_ms) {
+        if self
+            .pop_settler()
+            .is_confirmation_due(|delays| delays.alone_ms)
+        {
             self.submit_settlements(Verdict::Confirm);
         }
         self.put_back_undelivered_pops();
@@ -81,9 +84,19 @@ impl Engine {
             &shard.keyspace().unconfirmed_pops,
             &self.catalog.unlocked_slots(),
         ) {
-            let (caller, sync) = (internal_caller(self.core), self.syncs_settlements());
+            let (caller, sync) = (
+                internal_caller(self.core),
+                self.pop_settler().syncs_settlements(),
+            );
             self.writes
                 .push(caller, sync, |commands| cutoffs.write_command(commands));
         }
+    }
+
+    /// Submits the pending verdicts of one kind as a batch of their own.
+    fn submit_settlements(&mut self, verdict: Verdict) {
+        self.submit_batch();
+        self.pop_settler().push_settlements(verdict);
+        self.submit_batch();
     }
 }

@@ -7,10 +7,13 @@ use crate::base::clock;
 use crate::base::limits::INLINE_SYNC_COOLDOWN_MS;
 use crate::base::metrics::Stage;
 use crate::node::cluster::referral::Referrals;
+use crate::node::core::checkpoint::InstallProgress;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
+use crate::psync::{self, Pipe};
+use crate::rt::Parker;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
@@ -233,9 +236,75 @@ impl Engine {
                     .map(Duration::from_millis),
             )
             .chain(self.next_waiter_timeout())
-            .chain(self.next_snapshot_delay())
+            .chain(
+                self.shard
+                    .as_ref()
+                    .and_then(|shard| self.deferred.checkpoint.next_write_delay(shard)),
+            )
             .chain(self.shard.as_ref().and_then(Shard::next_key_drop_delay))
             .min();
         earliest.map_or(limit, |earliest| earliest.min(limit))
+    }
+
+    /// On the core that runs Raft: writes a checkpoint, and passes it to `on_done` as an RDB file for a scheduled
+    /// backup.
+    pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
+        match &self.raft {
+            Some(raft) => psync::start_backup(raft, &self.catalog, on_done),
+            None => on_done(Err("this is not the Raft core".into())),
+        }
+    }
+
+    /// Starts or ends the dispatch of overdue requests. They share no batch with those before and after them.
+    #[cold]
+    pub fn set_dispatching_overdue(&mut self, is_overdue: bool) {
+        self.submit_batch();
+        self.submit_forwards();
+        self.overdue.is_dispatching = is_overdue;
+    }
+
+    /// Writes a time slice of the shard's snapshot, if a checkpoint is running. Returns whether it did any work.
+    pub fn snapshot_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+        let Some(shard) = self
+            .shard
+            .as_mut()
+            .filter(|shard| shard.is_writing_snapshot())
+        else {
+            return false;
+        };
+        let host = &mut self.outbox.shard_host(&mut self.metrics, clients);
+        let slice = self.config.checkpoint_slice();
+        let did_work = self
+            .deferred
+            .checkpoint
+            .write_step(shard, host, slice, parker);
+        if did_work {
+            self.release_applied_bytes();
+            self.poll_catalog();
+        }
+        did_work
+    }
+
+    /// Installs a chunk of the leader's checkpoint, if one is arriving. Returns whether it did any work.
+    pub fn install_checkpoint_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
+        let now_ms = self.leader_now_ms();
+        let Some(shard) = self
+            .shard
+            .as_mut()
+            .filter(|shard| shard.is_installing_snapshot())
+        else {
+            return false;
+        };
+        let host = &mut self.outbox.shard_host(&mut self.metrics, clients);
+        let progress = self
+            .deferred
+            .checkpoint
+            .install_step(shard, host, now_ms, parker);
+        if progress == InstallProgress::Finished {
+            self.release_applied_bytes();
+            // The checkpoint may have changed the group's slots. Adopt its catalog before the next request is routed.
+            self.poll_catalog();
+        }
+        progress != InstallProgress::Waiting
     }
 }

@@ -1,5 +1,6 @@
 //! Server administration commands, such as `COMMAND`, `CONFIG`, `INFO`, `SAVE` and `SHUTDOWN`.
 
+use super::scope::answers_for_other_groups;
 use crate::base::metrics;
 use crate::catalog::{CatalogChange, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
@@ -91,8 +92,8 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         true => CoreRequest::Report,
         false => CoreRequest::ReportWithoutCommandStats,
     };
-    let counts_all_groups =
-        engine.answers_for_other_groups(client) && metrics::has_keyspace_section(&sections);
+    let counts_all_groups = answers_for_other_groups(&engine.catalog, client)
+        && metrics::has_keyspace_section(&sections);
     if counts_all_groups && client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }

@@ -15,6 +15,8 @@
 //! - A follower in redirect mode replies with the leader's address. So does a witness (a voter that stores no data),
 //!   for commands that need data.
 
+use super::sentinel::{Redirect, RedirectPolicy, must_await_switch_master};
+use super::witness::witness_access;
 use crate::base::clock;
 use crate::base::error::{ErrorCode, REMOVED_MESSAGE, Unavailable, WITHHELD_VOTE_MESSAGE};
 use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
@@ -121,7 +123,7 @@ impl Engine {
                 return Err(self.refuse(client, self.loading_error(NO_DATA_YET)));
             }
         }
-        match self.witness_access(client, spec, args) {
+        match witness_access(&self.admission, &self.cluster_users, client, spec, args) {
             WitnessAccess::Granted => {}
             WitnessAccess::Unknown if self.is_within_startup_timeout() => {
                 client.is_postponed = true;
@@ -164,6 +166,23 @@ impl Engine {
         match self.leader_redirect_error(client, spec, args) {
             Some(moved) => self.send_to_leader(client, moved).map(|()| spec),
             None => Ok(spec),
+        }
+    }
+
+    /// Returns `Ok` if the request is to be forwarded first.
+    fn send_to_leader(&mut self, client: &mut Client, moved: Unavailable) -> Result<(), Flow> {
+        let policy = RedirectPolicy {
+            admission: &self.admission,
+            sentinel_clients: &self.sentinel_clients,
+            leader_address: self.status.leader_address.as_deref(),
+            is_partitioned: self.catalog.is_partitioned(),
+            may_hand_off: self.config.handoff_timeout_s() > 0,
+            now_ms: self.now_ms,
+        };
+        match policy.redirect(client) {
+            Redirect::Moved => Err(self.refuse(client, moved)),
+            Redirect::Close => Err(Flow::Close),
+            Redirect::AfterForwarding => Ok(()),
         }
     }
 
@@ -236,7 +255,7 @@ impl Engine {
         };
         let pause = self.admission.pause();
         let is_held = pause.is_some_and(|pause| pause.pauses_all || writes())
-            || (self.must_await_switch_master(client) && writes());
+            || (must_await_switch_master(&self.admission, client) && writes());
         // Pausing a replica's acknowledgements would get it disconnected.
         is_held && !client.session.is_exec_in_progress() && client.replica.is_none()
     }

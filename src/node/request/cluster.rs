@@ -1,5 +1,7 @@
 //! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the core that runs Raft or the core that owns a shard.
 
+use super::scope::answers_for_other_groups;
+use super::scope::has_cluster_scope;
 use crate::base::error::Unavailable;
 use crate::base::escape;
 use crate::base::limits::{DIFF_KEYS_DEFAULT, DIFF_KEYS_MAX};
@@ -110,7 +112,7 @@ fn reply_with_slot_map(
 /// Answers a query about the cluster's shards. Under `keyspace-scope cluster` there is one, or a cluster client would send
 /// `SCAN` to each group and get every key from each.
 fn query_shards(engine: &mut Engine, client: &mut Client, id: u64, query: ClusterQuery) -> Flow {
-    let continuation = match engine.has_cluster_scope(client) {
+    let continuation = match has_cluster_scope(&engine.catalog, client) {
         true => Continuation::ClusterAsOneShard(query),
         false => Continuation::Cluster(query),
     };
@@ -292,7 +294,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     if client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }
-    if engine.admission.is_witness() && !engine.answers_for_other_groups(client) {
+    if engine.admission.is_witness() && !answers_for_other_groups(&engine.catalog, client) {
         return engine.refuse(client, Unavailable::Witness);
     }
     let is_local_enough = engine.allows_local_reads(client)
@@ -306,7 +308,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     let needs_leader = !is_local_enough
         && engine.slots().contains(slot as u16)
         && engine.catalog.version() >= version::THIRD;
-    if needs_leader || engine.answers_for_other_groups(client) {
+    if needs_leader || answers_for_other_groups(&engine.catalog, client) {
         if engine.must_wait_to_forward(client, Placement::AllSlots) {
             return Flow::Retry;
         }

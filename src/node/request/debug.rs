@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
 
+use super::scope::single_group_error;
 use crate::base::config::parse_memory;
 use crate::base::glob::Pattern;
 use crate::client::{Client, Flow, Request, reply_now};
@@ -71,9 +72,12 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
             Ok(Reply::Ok)
         }
         (b"digest", 2) => {
-            if let Some(error) =
-                engine.single_group_error(client, "DEBUG DIGEST", "use quorate compare")
-            {
+            if let Some(error) = single_group_error(
+                &engine.catalog,
+                client,
+                "DEBUG DIGEST",
+                "use quorate compare",
+            ) {
                 return reply_now(client, Err(error));
             }
             let spans = [Span { start: 0, end: 0 }];

@@ -1,9 +1,11 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
+use super::sampling::sample_request;
 use crate::base::config::Durability;
 use crate::base::metrics::error_reply_total;
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
+use crate::command::has_uncached_script;
 use crate::command::session::Role;
 use crate::command::{
     Flags, Group, KeyScope, Keys, Route, Spec, by_name, is_db_independent, is_replicaof_command,
@@ -97,7 +99,8 @@ impl Engine {
             true => self.handle_monitored(client, id, resolved, args),
         };
         if started.is_some() || flow == Flow::Retry || client.postponed_since.is_some() {
-            self.sample_request(
+            sample_request(
+                &mut self.metrics.request_latencies,
                 client,
                 (resolved.spec.as_ref().ok().copied(), args),
                 started,
@@ -424,6 +427,26 @@ impl Engine {
             [(core, request)],
         );
         Flow::Continue
+    }
+
+    /// Runs a command on the connection's selected database, which is eventually consistent.
+    #[inline(never)]
+    fn run_on_eventually_consistent_db(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+    ) -> Flow {
+        let Request { spec, args, .. } = request;
+        self.last_log_independent_work_ms = self.now_ms;
+        if let Some(error) = self.eventual.admission_error(spec, args) {
+            return self.refuse(client, error);
+        }
+        if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
+        {
+            self.cache_script(spec, args);
+        }
+        let flow = self.eventual().execute(client, request);
+        flow.unwrap_or_else(|error| self.refuse(client, error))
     }
 }
 

@@ -2,6 +2,8 @@
 //! state. This file supplies the node services that they need: error statistics, the Raft log, and scatter-gather
 //! requests to other cores.
 
+use super::scope::must_wait_for_events;
+use super::scope::single_group_error;
 use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
@@ -93,7 +95,7 @@ fn subscribe(
     let mut names = request.args.iter_from(1);
     if client.is_idle()
         && names.any(|name| may_match_keyspace_notifications(kind, name))
-        && engine.must_wait_for_events(EventKind::Notification)
+        && must_wait_for_events(&engine.catalog, &mut engine.outbox, EventKind::Notification)
     {
         return Flow::Retry;
     }
@@ -120,7 +122,7 @@ fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
 }
 
 /// Builds the requests for `query`: one for each of `cores`, and one for the core `peers`, which asks the other nodes.
-fn subscription_requests(
+pub(super) fn subscription_requests(
     cores: impl IntoIterator<Item = usize>,
     peers: Option<usize>,
     query: CountsQuery,
@@ -131,7 +133,9 @@ fn subscription_requests(
 
 /// `CLIENT TRACKING ..`
 fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if request.args.is(2, "on") && engine.must_wait_for_events(EventKind::Invalidation) {
+    if request.args.is(2, "on")
+        && must_wait_for_events(&engine.catalog, &mut engine.outbox, EventKind::Invalidation)
+    {
         return Flow::Retry;
     }
     let out = &mut engine.outbox;
@@ -156,7 +160,12 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         return Flow::Retry;
     }
     let alternative = "use quorate backup or quorate export";
-    if let Some(error) = engine.single_group_error(client, &spec.name.to_uppercase(), alternative) {
+    if let Some(error) = single_group_error(
+        &engine.catalog,
+        client,
+        &spec.name.to_uppercase(),
+        alternative,
+    ) {
         return reply_now(client, Err(error));
     }
     match SyncRequest::parse(
@@ -178,58 +187,5 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
             engine.query_raft_core(client, id, CoreRequest::Sync(sync), Continuation::Sync)
         }
         Err(error) => reply_now(client, Err(error)),
-    }
-}
-
-impl Engine {
-    /// Runs a command on the connection's selected database, which is eventually consistent.
-    #[inline(never)]
-    pub(super) fn run_on_eventually_consistent_db(
-        &mut self,
-        client: &mut Client,
-        request: Request<'_>,
-    ) -> Flow {
-        let Request { spec, args, .. } = request;
-        self.last_log_independent_work_ms = self.now_ms;
-        if let Some(error) = self.eventual.admission_error(spec, args) {
-            return self.refuse(client, error);
-        }
-        if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
-        {
-            self.cache_script(spec, args);
-        }
-        let flow = self.eventual().execute(client, request);
-        flow.unwrap_or_else(|error| self.refuse(client, error))
-    }
-
-    /// Counts the subscribers that `scripts` may publish to. Returns false while the request must wait for the counts.
-    pub(super) fn count_subscribers(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        scripts: Scripts<'_>,
-    ) -> bool {
-        let (has_peers, out) = (self.has_other_nodes(), &mut self.outbox);
-        let node = (&*self.catalog, has_peers);
-        out.pubsub
-            .collect_script_counts(client, scripts, node, |query, cores| {
-                let requests =
-                    subscription_requests(cores, has_peers.then_some(self.layout.raft_core), query);
-                self.scatter_gather.scatter(
-                    &mut out.mailbox,
-                    (id, 0),
-                    Continuation::SubscriberCounts,
-                    requests,
-                )
-            })
-    }
-
-    /// On the core that runs Raft: writes a checkpoint, and passes it to `on_done` as an RDB file for a scheduled
-    /// backup.
-    pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
-        match &self.raft {
-            Some(raft) => psync::start_backup(raft, &self.catalog, on_done),
-            None => on_done(Err("this is not the Raft core".into())),
-        }
     }
 }

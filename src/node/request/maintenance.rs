@@ -20,7 +20,9 @@ use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{EndpointType, Library, Link, Maintenance, Role, Session};
 use crate::net::resp::{Args, Error, Protocol, Reply, encode};
 use crate::node::cluster::referral::{HandoffTarget, HandoffTargets};
+use crate::node::core::admission::AdmissionState;
 use crate::node::core::engine::Engine;
+use crate::node::core::sentinel_clients::SentinelClients;
 
 /// `CLIENT MAINT_NOTIFICATIONS ON [MOVING-ENDPOINT-TYPE type]`, `CLIENT MAINT_NOTIFICATIONS OFF`
 pub(super) fn set_notifications(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
@@ -71,24 +73,26 @@ pub(in crate::node) enum Destination {
     Configured,
 }
 
-impl Engine {
-    /// Whether a connection wants `MOVING`, and would lose nothing by following it.
-    pub(in crate::node) fn can_hand_off(&self, session: &Session) -> bool {
-        let Some(maintenance) = &session.maintenance else {
-            return false;
-        };
-        let is_redis_py = session.library() == Library::RedisPy;
-        match session.protocol {
-            Protocol::Resp2 => false,
-            // A cluster client must not change the address of a node in its slot map. It follows `-MOVED` instead.
-            _ if self.admission.redirects() => is_redis_py && self.sentinel_clients.exist(),
-            // A library that replaces its socket restores only the handshake, and does not tell the application.
-            _ => {
-                is_redis_py
-                    || (session.role == Role::Normal
-                        && !session.tracking.is_on()
-                        && maintenance.handshake_restores(session))
-            }
+/// Whether a connection wants `MOVING`, and would lose nothing by following it.
+pub(in crate::node) fn can_hand_off(
+    session: &Session,
+    admission: &AdmissionState,
+    sentinel_clients: &SentinelClients,
+) -> bool {
+    let Some(maintenance) = &session.maintenance else {
+        return false;
+    };
+    let is_redis_py = session.library() == Library::RedisPy;
+    match session.protocol {
+        Protocol::Resp2 => false,
+        // A cluster client must not change the address of a node in its slot map. It follows `-MOVED` instead.
+        _ if admission.redirects() => is_redis_py && sentinel_clients.exist(),
+        // A library that replaces its socket restores only the handshake, and does not tell the application.
+        _ => {
+            is_redis_py
+                || (session.role == Role::Normal
+                    && !session.tracking.is_on()
+                    && maintenance.handshake_restores(session))
         }
     }
 }

@@ -19,100 +19,98 @@ const EVENTUAL_UNSUPPORTED: Error = Error::from_static(
     "ERR ONCE is not allowed in an eventual database, which has no log to order the attempts",
 );
 
-impl Engine {
-    /// Handles `WITH ONCE` outside a transaction. `args` are those of the inner command.
-    pub(super) fn run_once(
-        &mut self,
-        client: &mut Client,
-        id: u64,
-        once: Once<'_>,
-        args: Args<'_>,
-        durability: Option<Durability>,
-    ) -> Flow {
-        let spec = match resolve(args) {
-            Ok(spec) => spec,
-            Err(error) => return self.refuse(client, error),
-        };
-        if spec.name == "exec" {
-            return self.refuse(client, super::transaction::EXEC_WITHOUT_MULTI);
-        }
-        if self.postpone_until_catalog_known(client) {
-            return Flow::Retry;
-        }
-        if let Some(error) = self.check_access(client, spec, args) {
-            return self.deny_access(client, error);
-        }
-        let checked = self.check_once(client, once).and_then(|()| {
-            self.version_error(spec).map_or(Ok(()), Err)?;
+/// Handles `WITH ONCE` outside a transaction. `args` are those of the inner command.
+pub(super) fn run_once(
+    engine: &mut Engine,
+    client: &mut Client,
+    id: u64,
+    once: Once<'_>,
+    args: Args<'_>,
+    durability: Option<Durability>,
+) -> Flow {
+    let spec = match resolve(args) {
+        Ok(spec) => spec,
+        Err(error) => return engine.refuse(client, error),
+    };
+    if spec.name == "exec" {
+        return engine.refuse(client, super::transaction::EXEC_WITHOUT_MULTI);
+    }
+    if engine.postpone_until_catalog_known(client) {
+        return Flow::Retry;
+    }
+    if let Some(error) = engine.check_access(client, spec, args) {
+        return engine.deny_access(client, error);
+    }
+    let checked = check_once(engine, client, once).and_then(|()| {
+        engine.version_error(spec).map_or(Ok(()), Err)?;
+        once.check_command(spec, args)?;
+        Ok(check_single_command_once(spec, args)?)
+    });
+    if let Err(error) = checked {
+        return engine.refuse(client, error);
+    }
+    client.session.last_command = spec.name;
+    let target = placement(spec, args).combine(Placement::Slot(slot_of(once.key)));
+    let is_local = engine.runs_in_local_group(target);
+    if let Some(error) = engine.routing_error(client, target).filter(|_| !is_local) {
+        return engine.refuse(client, error);
+    }
+    if engine.must_wait_to_submit(client, target, durability)
+        || spec.group == Group::Scripting
+            && !engine.count_subscribers(client, id, Scripts::Single(spec, args))
+    {
+        return Flow::Retry;
+    }
+    let mut command = Vec::new();
+    let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
+    encode_client_command(client, &engine.catalog, &mut command, header, args);
+    let transaction = OwnedArgs::with_empty_name([&[][..], &command]);
+    let wrapped = once.wrap(sender(client, true), transaction.args());
+    // The wrapper is admitted in place of the command: a retry needs no memory, even if the command does.
+    if let Err(flow) = engine.admit_slow_path(client, &ONCE_SPEC, wrapped.args()) {
+        return flow;
+    }
+    let submission = Submission {
+        spec: &ONCE_SPEC,
+        args: wrapped.args(),
+        target,
+        writes: true,
+        durability,
+    };
+    engine.send_transaction(client, id, submission);
+    Flow::Continue
+}
+
+/// Checks that a transaction may run with `ONCE`.
+///
+/// # Errors
+/// `ONCE` or one of the queued commands is not allowed, or none of them writes.
+pub(super) fn check_transaction_once(
+    engine: &mut Engine,
+    client: &Client,
+    once: Once<'_>,
+    transaction: &Transaction,
+) -> Result<(), Failure> {
+    check_once(engine, client, once)?;
+    let mut spans = Vec::new();
+    for queued in &transaction.queued_commands {
+        if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
             once.check_command(spec, args)?;
-            Ok(check_single_command_once(spec, args)?)
-        });
-        if let Err(error) = checked {
-            return self.refuse(client, error);
         }
-        client.session.last_command = spec.name;
-        let target = placement(spec, args).combine(Placement::Slot(slot_of(once.key)));
-        let is_local = self.runs_in_local_group(target);
-        if let Some(error) = self.routing_error(client, target).filter(|_| !is_local) {
-            return self.refuse(client, error);
-        }
-        if self.must_wait_to_submit(client, target, durability)
-            || spec.group == Group::Scripting
-                && !self.count_subscribers(client, id, Scripts::Single(spec, args))
-        {
-            return Flow::Retry;
-        }
-        let mut command = Vec::new();
-        let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
-        encode_client_command(client, &self.catalog, &mut command, header, args);
-        let transaction = OwnedArgs::with_empty_name([&[][..], &command]);
-        let wrapped = once.wrap(sender(client, true), transaction.args());
-        // The wrapper is admitted in place of the command: a retry needs no memory, even if the command does.
-        if let Err(flow) = self.admit_slow_path(client, &ONCE_SPEC, wrapped.args()) {
-            return flow;
-        }
-        let submission = Submission {
-            spec: &ONCE_SPEC,
-            args: wrapped.args(),
-            target,
-            writes: true,
-            durability,
-        };
-        self.send_transaction(client, id, submission);
-        Flow::Continue
     }
+    transaction
+        .has_writes
+        .then_some(())
+        .ok_or(ONCE_NEEDS_WRITE.into())
+}
 
-    /// Checks that a transaction may run with `ONCE`.
-    ///
-    /// # Errors
-    /// `ONCE` or one of the queued commands is not allowed, or none of them writes.
-    pub(super) fn check_transaction_once(
-        &mut self,
-        client: &Client,
-        once: Once<'_>,
-        transaction: &Transaction,
-    ) -> Result<(), Failure> {
-        self.check_once(client, once)?;
-        let mut spans = Vec::new();
-        for queued in &transaction.queued_commands {
-            if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
-                once.check_command(spec, args)?;
-            }
-        }
-        transaction
-            .has_writes
-            .then_some(())
-            .ok_or(ONCE_NEEDS_WRITE.into())
-    }
-
-    /// Checks what `ONCE` needs whatever the command: access to the receipt, a cluster version and a log.
-    fn check_once(&mut self, client: &Client, once: Once<'_>) -> Result<(), Failure> {
-        self.check_key_access(client, once.key)?;
-        self.check_cluster_version("ONCE", ONCE_SPEC.version)?;
-        match self.eventual.is_eventually_consistent(client.session.db) {
-            true => Err(EVENTUAL_UNSUPPORTED.into()),
-            false => Ok(()),
-        }
+/// Checks what `ONCE` needs whatever the command: access to the receipt, a cluster version and a log.
+fn check_once(engine: &mut Engine, client: &Client, once: Once<'_>) -> Result<(), Failure> {
+    engine.check_key_access(client, once.key)?;
+    engine.check_cluster_version("ONCE", ONCE_SPEC.version)?;
+    match engine.eventual.is_eventually_consistent(client.session.db) {
+        true => Err(EVENTUAL_UNSUPPORTED.into()),
+        false => Ok(()),
     }
 }
 

@@ -4,6 +4,7 @@
 //! A shard is *fenced* while direct reads must wait for it to apply more of the log. This keeps multi-shard commands
 //! atomic, and writes in log order (`shard/router.rs`).
 
+use super::scope::multi_shard_header_slot;
 use crate::base::clock;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, encode_client_command};
@@ -123,7 +124,7 @@ impl Engine {
 
     #[cold]
     fn rerun_read_in_log_order(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let slot = self.multi_shard_header_slot(client, request.spec);
+        let slot = multi_shard_header_slot(&self.catalog, client, request.spec);
         self.read_in_log_order(client, request, slot)
     }
 
@@ -237,7 +238,7 @@ impl Engine {
         {
             return self.read_local(client, request);
         }
-        let slot = self.multi_shard_header_slot(client, spec);
+        let slot = multi_shard_header_slot(&self.catalog, client, spec);
         self.push_read(client, id, spec.id, slot, args);
         Flow::Continue
     }

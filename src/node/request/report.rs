@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
+use super::health::spawn_survey;
+use super::waiting::run_unblock;
 use crate::base::clock;
 use crate::base::config::Logging;
 use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
@@ -131,7 +133,7 @@ impl Engine {
                     requester: (origin_core, request_id),
                     until_ms: clock::monotonic_ms() + UNBLOCK_WAIT_MS_MAX,
                 };
-                return self.run_unblock(unblock, clients);
+                return run_unblock(self, unblock, clients);
             }
             CoreRequest::FindClient(session) => {
                 CoreResponse::Client(self.outbox.tracking.find_client(session, clients))
@@ -339,7 +341,7 @@ impl Engine {
                     respond(CoreResponse::Cluster(view, topology.into()));
                 });
             }
-            CoreRequest::Survey => self.spawn_survey(raft, clients, respond),
+            CoreRequest::Survey => spawn_survey(self, raft, clients, respond),
             CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),
             CoreRequest::ChangeCluster(change) => spawn_cluster_change(raft, &change, respond),
             CoreRequest::Move(command) => spawn_move_command(raft, command, respond),

@@ -2,6 +2,7 @@
 //! group's slot is forwarded or redirected, and one over several slots is rejected unless it can be divided. A cluster
 //! of one group runs all cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
+use super::scope::has_cluster_scope;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
@@ -30,7 +31,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { spec, args, .. } = request;
-        let target = placement_in_scope(spec, args, self.has_cluster_scope(client));
+        let target = placement_in_scope(spec, args, has_cluster_scope(&self.catalog, client));
         if self.could_overtake(client, target) {
             return Flow::Retry;
         }
@@ -82,11 +83,11 @@ impl Engine {
     pub(super) fn routing_error(&self, client: &Client, target: Placement) -> Option<Failure> {
         let Placement::Slot(slot) = target else {
             return target
-                .in_scope(self.has_cluster_scope(client))
+                .in_scope(has_cluster_scope(&self.catalog, client))
                 .is_unroutable()
                 .then(|| placement_error(target, self.catalog.is_cluster_scope()).into());
         };
-        if !self.admission.redirects() || self.has_cluster_scope(client) {
+        if !self.admission.redirects() || has_cluster_scope(&self.catalog, client) {
             return None;
         }
         // Until the target group's leader is known, the command is forwarded, because a redirected client would exceed
@@ -116,7 +117,7 @@ impl Engine {
         let Request { id, spec, args } = request;
         if can_run_as_parts(spec, target)
             && (target == Placement::CrossSlot || spec.blocks(args))
-            && self.has_cluster_scope(client)
+            && has_cluster_scope(&self.catalog, client)
         {
             return self.dispatch_remote_wait(client, request, durability);
         }
@@ -183,7 +184,7 @@ impl Engine {
         };
         let mut command = Vec::new();
         if target.runs_alone()
-            || self.has_cluster_scope(client)
+            || has_cluster_scope(&self.catalog, client)
             || !caller.cannot_be_forwarded(spec, args)
         {
             if spec.group == Group::Scripting || transaction_args(spec, args).is_some() {

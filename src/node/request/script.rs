@@ -3,6 +3,7 @@
 
 use futures::future::OptionFuture;
 
+use super::features::subscription_requests;
 use crate::base::config::Durability;
 use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
 use crate::catalog::version;
@@ -10,6 +11,7 @@ use crate::client::fail_now;
 use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, reply_now};
 use crate::command::session::ReplyMode;
 use crate::command::{Spec, runs_script, script_fingerprint};
+use crate::features::pubsub::Scripts;
 use crate::net::resp::Failure;
 use crate::net::resp::{Args, Error, OwnedArgs, Reply};
 use crate::node::core::busy_core::is_refused_while_busy;
@@ -147,5 +149,27 @@ impl Engine {
         let may_be_refused = runs_script(spec) && scripts.watch.has_refused_scripts();
         let fingerprint = may_be_refused.then(|| script_fingerprint(&self.catalog, args))?;
         scripts.watch.refusal(fingerprint).map(Failure::from)
+    }
+
+    /// Counts the subscribers that `scripts` may publish to. Returns false while the request must wait for the counts.
+    pub(super) fn count_subscribers(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        scripts: Scripts<'_>,
+    ) -> bool {
+        let (has_peers, out) = (self.has_other_nodes(), &mut self.outbox);
+        let node = (&*self.catalog, has_peers);
+        out.pubsub
+            .collect_script_counts(client, scripts, node, |query, cores| {
+                let requests =
+                    subscription_requests(cores, has_peers.then_some(self.layout.raft_core), query);
+                self.scatter_gather.scatter(
+                    &mut out.mailbox,
+                    (id, 0),
+                    Continuation::SubscriberCounts,
+                    requests,
+                )
+            })
     }
 }

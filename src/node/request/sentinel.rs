@@ -6,14 +6,17 @@
 //!   former leader closes the connections that Sentinels may have sent to it, each when it would first get `-MOVED`.
 //! - Such a close is safe to retry after: every request that has run gets its reply first.
 
+use super::maintenance::can_hand_off;
 use crate::base::error::Unavailable;
 use crate::base::limits::REDIRECT_IGNORED_MS;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{Library, Link};
 use crate::net::resp::{Error, Reply};
 use crate::node::cluster::sentinel::SentinelQuery;
+use crate::node::core::admission::AdmissionState;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
+use crate::node::core::sentinel_clients::SentinelClients;
 use crate::node::raft_core::RaftCore;
 use crate::rt;
 
@@ -100,21 +103,35 @@ pub(super) fn fetch_view(engine: &mut Engine, waited: &Gather, query: SentinelQu
     );
 }
 
-impl Engine {
-    /// Sends a follower's client to the leader: with the error `moved`, or by closing its connection if it may be a
-    /// Sentinel client. Returns `Ok` if the request is to be forwarded first.
-    pub(super) fn send_to_leader(
-        &mut self,
-        client: &mut Client,
-        moved: Unavailable,
-    ) -> Result<(), Flow> {
+/// How a follower sends a client to the leader.
+pub(super) enum Redirect {
+    Moved,
+    Close,
+    /// The request is forwarded. The connection closes or moves afterwards.
+    AfterForwarding,
+}
+
+/// The state by which a follower chooses a [`Redirect`].
+pub(super) struct RedirectPolicy<'e> {
+    pub admission: &'e AdmissionState,
+    pub sentinel_clients: &'e SentinelClients,
+    pub leader_address: Option<&'e str>,
+    pub is_partitioned: bool,
+    /// `handoff-timeout` is not 0.
+    pub may_hand_off: bool,
+    pub now_ms: u64,
+}
+
+impl RedirectPolicy<'_> {
+    /// A Sentinel client does not follow `-MOVED`, so a connection that may be one is closed instead.
+    pub fn redirect(&self, client: &mut Client) -> Redirect {
         let session = &client.session;
         // A Sentinel names the leader of one Raft group, so it is of no use in a partitioned cluster.
         if session.link == Link::Local
-            || self.catalog.is_partitioned()
+            || self.is_partitioned
             || !self.sentinel_clients.may_include(session.connected_at_ms)
         {
-            return Err(self.refuse(client, moved));
+            return Redirect::Moved;
         }
         match session.library() {
             // Its cluster client fails the commands of a connection that closes. Its Sentinel client asks the Sentinels
@@ -127,17 +144,20 @@ impl Engine {
                     client.first_redirect_ms = self.now_ms;
                 }
                 return match self.now_ms < client.first_redirect_ms + REDIRECT_IGNORED_MS {
-                    true => Err(self.refuse(client, moved)),
-                    false => Err(Flow::Close),
+                    true => Redirect::Moved,
+                    false => Redirect::Close,
                 };
             }
             // Its Sentinel client does not retry a command that races with the close. `MOVING` makes it reconnect by
             // itself before the next one, provided that its pool has not seen the sequence number.
-            Library::RedisPy if self.can_hand_off(session) && !session.has_been_sent_moving() => {
+            Library::RedisPy
+                if can_hand_off(session, self.admission, self.sentinel_clients)
+                    && !session.has_been_sent_moving() =>
+            {
                 // It cannot parse an IPv6 address.
-                if let Some(leader) = &self.status.leader_address
+                if let Some(leader) = self.leader_address
                     && !leader.starts_with('[')
-                    && self.config.handoff_timeout_s() > 0
+                    && self.may_hand_off
                 {
                     let sequence = self.now_ms * 1000 + session.id % 1000;
                     push_moving(
@@ -146,19 +166,19 @@ impl Engine {
                         1,
                         Destination::Address(leader.to_string()),
                     );
-                    return Ok(());
+                    return Redirect::AfterForwarding;
                 }
             }
             _ => {}
         }
         client.closes_after_input = true;
-        Ok(())
+        Redirect::AfterForwarding
     }
+}
 
-    /// Whether a client's writes must wait because this node has just lost the leadership. On `+switch-master`,
-    /// go-redis closes its connections to the old master and resends their commands, so none may be running by then. A
-    /// postponed command is dropped when its connection closes.
-    pub(super) fn must_await_switch_master(&self, client: &Client) -> bool {
-        self.admission.awaits_switch_master && client.session.library() == Library::GoRedis
-    }
+/// Whether a client's writes must wait because this node has just lost the leadership. On `+switch-master`,
+/// go-redis closes its connections to the old master and resends their commands, so none may be running by then. A
+/// postponed command is dropped when its connection closes.
+pub(super) fn must_await_switch_master(admission: &AdmissionState, client: &Client) -> bool {
+    admission.awaits_switch_master && client.session.library() == Library::GoRedis
 }

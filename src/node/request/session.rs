@@ -1,5 +1,6 @@
 //! Commands that need only the connection's session: `HELLO`, `PING`, `SELECT`, `WITH` and others.
 
+use super::once::run_once;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{HelloArgs, Role};
@@ -91,7 +92,7 @@ fn run_with_overrides(engine: &mut Engine, client: &mut Client, request: Request
     let inner = args.skip(index);
     let durability = levels.durability.or(client.session.durability);
     if let Some(once) = levels.once {
-        return engine.run_once(client, id, once, inner, durability);
+        return run_once(engine, client, id, once, inner, durability);
     }
     let consistency = client.session.consistency;
     client.session.consistency = levels.consistency.or(consistency);

@@ -2,6 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::health::add_raft_state;
 use crate::base::limits::DATABASES;
 use crate::client::Clients;
 use crate::command::session::Role;
@@ -149,7 +150,7 @@ impl Engine {
         report.tracking = self.outbox.tracking.stats();
         if let Some(raft) = &self.raft {
             let last_command_index = raft.sequencer.last_command_index();
-            self.add_raft_state(&mut report, raft, clients);
+            add_raft_state(self, &mut report, raft, clients);
             report.round_trips = raft.round_trips();
             report.replicas = self.outbox.psync.views(last_command_index, self.now_ms);
         }

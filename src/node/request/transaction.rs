@@ -15,6 +15,7 @@
 //!
 //! Inside a transaction, `WITH` can wrap only the `EXEC`: its options apply to all of the queued commands.
 
+use super::once::check_transaction_once;
 use crate::base::config::Durability;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
@@ -363,7 +364,7 @@ impl Engine {
         }
         let discarded = |error: Error| Failure::from(error.discarding_transaction());
         if let Some(once) = options.once
-            && let Err(error) = self.check_transaction_once(client, once, transaction)
+            && let Err(error) = check_transaction_once(self, client, once, transaction)
         {
             return Some(discarded(error.into_error()));
         }

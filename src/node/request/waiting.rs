@@ -101,40 +101,43 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
     engine.query_all_cores(client, id, core_request, Continuation::ClientUnblock)
 }
 
-impl Engine {
-    /// Defers a `CLIENT UNBLOCK` whose client is about to block: its blocking command is in flight, or the pause that
-    /// held its request back has just ended. Returns whether it did.
-    fn defer_unblock(&mut self, unblock: PendingUnblock, clients: &mut impl Clients) -> bool {
-        let client = find_client(unblock.session, clients).and_then(|id| clients.client(id));
-        let is_undecided = client.is_some_and(|client| {
-            client.is_postponed && !self.is_paused() || client.blocking.is_undecided()
-        });
-        let defers = is_undecided && clock::monotonic_ms() < unblock.until_ms;
-        self.deferred.unblocks.extend(defers.then_some(unblock));
-        defers
-    }
+/// Defers a `CLIENT UNBLOCK` whose client is about to block: its blocking command is in flight, or the pause that
+/// held its request back has just ended. Returns whether it did.
+fn defer_unblock(engine: &mut Engine, unblock: PendingUnblock, clients: &mut impl Clients) -> bool {
+    let client = find_client(unblock.session, clients).and_then(|id| clients.client(id));
+    let is_undecided = client.is_some_and(|client| {
+        client.is_postponed && !engine.is_paused() || client.blocking.is_undecided()
+    });
+    let defers = is_undecided && clock::monotonic_ms() < unblock.until_ms;
+    engine.deferred.unblocks.extend(defers.then_some(unblock));
+    defers
+}
 
-    /// Runs a `CLIENT UNBLOCK` on this core, now or later.
-    pub(super) fn run_unblock(&mut self, unblock: PendingUnblock, clients: &mut impl Clients) {
-        let PendingUnblock {
-            session,
-            with_error,
-            requester,
-            ..
-        } = unblock;
-        if !self.defer_unblock(unblock, clients)
-            && let Some(count) = unblock_client(self, session, with_error, requester, clients)
-        {
-            self.outbox
-                .respond(requester.0, requester.1, CoreResponse::Count(count));
-        }
+/// Runs a `CLIENT UNBLOCK` on this core, now or later.
+pub(super) fn run_unblock(
+    engine: &mut Engine,
+    unblock: PendingUnblock,
+    clients: &mut impl Clients,
+) {
+    let PendingUnblock {
+        session,
+        with_error,
+        requester,
+        ..
+    } = unblock;
+    if !defer_unblock(engine, unblock, clients)
+        && let Some(count) = unblock_client(engine, session, with_error, requester, clients)
+    {
+        engine
+            .outbox
+            .respond(requester.0, requester.1, CoreResponse::Count(count));
     }
+}
 
-    #[inline]
-    pub(in crate::node) fn retry_deferred_unblocks(&mut self, clients: &mut impl Clients) {
-        for unblock in std::mem::take(&mut self.deferred.unblocks) {
-            self.run_unblock(unblock, clients);
-        }
+#[inline]
+pub(in crate::node) fn retry_deferred_unblocks(engine: &mut Engine, clients: &mut impl Clients) {
+    for unblock in std::mem::take(&mut engine.deferred.unblocks) {
+        run_unblock(engine, unblock, clients);
     }
 }
 

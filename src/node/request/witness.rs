@@ -6,8 +6,12 @@ use std::sync::Arc;
 use crate::client::{Client, Clients};
 use crate::command::{Flags, Spec, check_permission};
 use crate::data::acl::User;
+use crate::data::acl::Users;
+use crate::features::pubsub::PubSub;
 use crate::net::resp::{Args, Error};
 use crate::node::cluster::witness_users::ClusterUsers;
+use crate::node::cluster::witness_users::SharedClusterUsers;
+use crate::node::core::admission::AdmissionState;
 use crate::node::core::engine::Engine;
 
 /// Besides pub/sub. A witness refuses all other commands that other nodes would run.
@@ -57,65 +61,62 @@ fn implies_login(own: &User, of_cluster: &User) -> bool {
     of_cluster.is_open() || has_its_password
 }
 
-impl Engine {
-    /// The connections with subscriptions that the cluster's users no longer permit, if those have changed.
-    #[cold]
-    pub(in crate::node) fn subscribers_refused_by_cluster(
-        &mut self,
-        clients: &mut impl Clients,
-    ) -> Vec<u64> {
-        let users = match self.cluster_users.lock().clone() {
-            ClusterUsers::Known(users) => Some(users),
-            ClusterUsers::Unknown | ClusterUsers::Withheld => None,
-        };
-        let checked = std::mem::replace(&mut self.checked_cluster_users, users.clone());
-        let (nobody, mut refused) = (User::new(b"", 0, false), Vec::new());
-        if checked.as_ref().map(Arc::as_ptr) != users.as_ref().map(Arc::as_ptr) {
-            clients.for_each(&mut |view| {
-                let Some(own) = view.session.login.user() else {
-                    return;
-                };
-                let user = users
-                    .as_ref()
-                    .and_then(|users| users.get(own.name()))
-                    .filter(|user| implies_login(own, user));
-                if !self
-                    .outbox
-                    .pubsub
-                    .are_subscriptions_permitted(view.id, user.map_or(&nobody, |user| user))
-                {
-                    refused.push(view.id);
-                }
-            });
-        }
-        refused
+/// The connections with subscriptions that the cluster's users no longer permit, if those differ from
+/// `checked_users`.
+#[cold]
+pub(in crate::node) fn subscribers_refused_by_cluster(
+    cluster_users: &SharedClusterUsers,
+    checked_users: &mut Option<Arc<Users>>,
+    pubsub: &PubSub,
+    clients: &mut impl Clients,
+) -> Vec<u64> {
+    let users = match cluster_users.lock().clone() {
+        ClusterUsers::Known(users) => Some(users),
+        ClusterUsers::Unknown | ClusterUsers::Withheld => None,
+    };
+    let checked = std::mem::replace(checked_users, users.clone());
+    let (nobody, mut refused) = (User::new(b"", 0, false), Vec::new());
+    if checked.as_ref().map(Arc::as_ptr) != users.as_ref().map(Arc::as_ptr) {
+        clients.for_each(&mut |view| {
+            let Some(own) = view.session.login.user() else {
+                return;
+            };
+            let user = users
+                .as_ref()
+                .and_then(|users| users.get(own.name()))
+                .filter(|user| implies_login(own, user));
+            if !pubsub.are_subscriptions_permitted(view.id, user.map_or(&nobody, |user| user)) {
+                refused.push(view.id);
+            }
+        });
     }
+    refused
+}
 
-    pub(super) fn witness_access(
-        &self,
-        client: &Client,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> WitnessAccess {
-        let own = client.session.login.user();
-        let Some(own) = own.filter(|_| self.admission.is_witness() && reaches_other_nodes(spec))
-        else {
-            return WitnessAccess::Granted;
-        };
-        let users = match self.cluster_users.lock().clone() {
-            ClusterUsers::Unknown => return WitnessAccess::Unknown,
-            ClusterUsers::Withheld => return WitnessAccess::Denied(CLUSTER_USERS_WITHHELD),
-            ClusterUsers::Known(users) => users,
-        };
-        let Some(user) = users
-            .get(own.name())
-            .filter(|user| implies_login(own, user))
-        else {
-            return WitnessAccess::Denied(NOT_A_CLUSTER_USER);
-        };
-        match check_permission(user, spec, args) {
-            Ok(()) => WitnessAccess::Granted,
-            Err(denied) => WitnessAccess::Denied(denied.error(user, spec)),
-        }
+pub(super) fn witness_access(
+    admission: &AdmissionState,
+    cluster_users: &SharedClusterUsers,
+    client: &Client,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> WitnessAccess {
+    let own = client.session.login.user();
+    let Some(own) = own.filter(|_| admission.is_witness() && reaches_other_nodes(spec)) else {
+        return WitnessAccess::Granted;
+    };
+    let users = match cluster_users.lock().clone() {
+        ClusterUsers::Unknown => return WitnessAccess::Unknown,
+        ClusterUsers::Withheld => return WitnessAccess::Denied(CLUSTER_USERS_WITHHELD),
+        ClusterUsers::Known(users) => users,
+    };
+    let Some(user) = users
+        .get(own.name())
+        .filter(|user| implies_login(own, user))
+    else {
+        return WitnessAccess::Denied(NOT_A_CLUSTER_USER);
+    };
+    match check_permission(user, spec, args) {
+        Ok(()) => WitnessAccess::Granted,
+        Err(denied) => WitnessAccess::Denied(denied.error(user, spec)),
     }
 }

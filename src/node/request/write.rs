@@ -1,6 +1,7 @@
 //! Appends clients' writes to this core's current batch. A batch collects the writes of one event-loop iteration, and
 //! is submitted to the Raft log as a unit.
 
+use super::scope::multi_shard_header_slot;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::catalog::Catalog;
@@ -33,7 +34,7 @@ impl Engine {
         }
         let slot = match self.shard_target(spec, args) {
             _ if matches!(spec.route, Route::WriteAll(_)) => {
-                self.multi_shard_header_slot(client, spec)
+                multi_shard_header_slot(&self.catalog, client, spec)
             }
             ShardTarget::One(slot, _) => slot,
             ShardTarget::Many => mutation::NO_SINGLE_SLOT,

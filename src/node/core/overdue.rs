@@ -8,32 +8,41 @@
 use crate::base::clock;
 use crate::base::limits::OVERDUE_BACKLOG_MS;
 use crate::client::Clients;
-use crate::node::core::engine::Engine;
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::BatchOrigin;
 
-impl Engine {
-    /// Starts or ends the dispatch of overdue requests. They share no batch with those before and after them.
-    #[cold]
-    pub fn set_dispatching_overdue(&mut self, is_overdue: bool) {
-        self.submit_batch();
-        self.submit_forwards();
-        self.overdue.is_dispatching = is_overdue;
+/// Which of the requests that this core submits have already waited for a quorum.
+#[derive(Default)]
+pub struct OverdueRequests {
+    /// Those of the client that is being dispatched.
+    pub is_dispatching: bool,
+    /// All, until this monotonic time: every client had to wait, because the core was at its limit of bytes in flight.
+    all_until_ms: Option<u64>,
+}
+
+impl OverdueRequests {
+    #[inline]
+    pub(super) fn is_batch_overdue(&mut self) -> bool {
+        self.all_until_ms
+            .take_if(|until_ms| clock::monotonic_ms() > *until_ms);
+        self.is_dispatching || self.all_until_ms.is_some()
     }
 
     /// Marks the requests as overdue that have waited for a rejected batch, unless it failed before its timeout, as it
-    /// can in an election. Call it while the batch still counts as in flight.
-    pub(super) fn mark_backlogs_overdue(
+    /// can in an election. `has_capacity` is that of the core while the batch still counts as in flight.
+    pub fn on_batch_rejected(
         &mut self,
         batch: &BatchOrigin,
+        timeout: NoQuorumTimeout,
+        has_capacity: bool,
         clients: &mut impl Clients,
     ) {
-        let timeout_ms = NoQuorumTimeout(self.config.no_quorum_timeout_ms()).base_ms();
+        let timeout_ms = timeout.base_ms();
         if !batch.is_overdue && clock::monotonic_ms() < batch.submitted_ms + timeout_ms {
             return;
         }
-        if !self.has_capacity() {
-            self.overdue.all_until_ms = Some(clock::monotonic_ms() + OVERDUE_BACKLOG_MS);
+        if !has_capacity {
+            self.all_until_ms = Some(clock::monotonic_ms() + OVERDUE_BACKLOG_MS);
         }
         for caller in batch
             .callers
