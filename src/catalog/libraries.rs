@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use crate::catalog::Feature;
 use crate::data::value::ByteReader;
 
 use super::{Catalog, CatalogChange, Row, Table, version};
@@ -94,7 +95,7 @@ impl Catalog {
 
     /// The functions that match `name` case-insensitively, with their libraries. Empty before cluster version 2.
     pub fn functions_ignoring_case(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let ignores_case = self.version >= version::SECOND;
+        let ignores_case = Feature::FunctionNamesIgnoreCase.is_in(self.version);
         let first: (Arc<[u8]>, Arc<[u8]>) = (name.to_ascii_lowercase().into(), Arc::default());
         let from_first = self.code.lower_case_names.range(first..);
         from_first

@@ -43,6 +43,7 @@ mod change;
 mod code_index;
 pub mod directory;
 mod dropped_writes;
+mod feature;
 mod handover;
 mod libraries;
 mod memory;
@@ -75,6 +76,7 @@ use crate::data::value::{Digest, EncodingLimits};
 
 pub use change::{CatalogChange, Row};
 pub use dropped_writes::DroppedWrites;
+pub use feature::Feature;
 pub use handover::{SplitAttempt, SplitDecision};
 pub use libraries::{Function, Library};
 pub use move_records::{Import, Move, MovePhase};
@@ -337,13 +339,13 @@ impl Catalog {
     /// The `pop-redelivery` setting, from cluster version 3 on.
     #[inline]
     pub fn redelivers_pops(&self) -> bool {
-        self.settings.redelivers_pops && self.version >= version::THIRD
+        self.settings.redelivers_pops && Feature::ConfirmedPops.is_in(self.version)
     }
 
     /// Whether `keyspace-scope` is `cluster`, which needs cluster version 3.
     #[inline]
     pub fn is_cluster_scope(&self) -> bool {
-        self.settings.is_cluster_scope && self.version >= version::THIRD
+        self.settings.is_cluster_scope && Feature::ClusterScope.is_in(self.version)
     }
 
     pub fn move_limits(&self) -> MoveLimits {
@@ -475,7 +477,7 @@ impl Catalog {
         }
         (self.version, self.settings) = (version, settings);
         (self.script_limits, self.script_data_bytes_max) = (settings.scripts, None);
-        if version >= version::THIRD && !self.is_script_memory_set() {
+        if Feature::SharedScriptMemoryLimit.is_in(version) && !self.is_script_memory_set() {
             let members = self.script_memory_limits().map(|(_, bytes)| bytes as usize);
             self.script_limits.memory_bytes =
                 members.fold(settings.scripts.memory_bytes, usize::min);

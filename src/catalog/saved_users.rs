@@ -14,6 +14,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use crate::catalog::Feature;
 use crate::storage::log::directory;
 
 use super::directory::stored_version;
@@ -56,7 +57,7 @@ impl SavedUsers {
     /// Loads the saved users if they are certain to be current. Before cluster version 3 they may be stale, because an
     /// older release may have run since they were saved. Does blocking I/O.
     pub fn load_at_startup(directory: &Path) -> Option<SavedUsers> {
-        if stored_version(directory) >= Some(version::THIRD) {
+        if stored_version(directory).is_some_and(|version| Feature::SavedUsers.is_in(version)) {
             return SavedUsers::read(directory);
         }
         // Delete the file, or it would be trusted once the cluster version rises. Errors are ignored, because the node

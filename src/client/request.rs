@@ -1,5 +1,6 @@
 //! A client's request, and its encoding for the log or for another core.
 
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, version};
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Renames, Spec, by_id, custom, may_run_scripts, mutation};
@@ -84,7 +85,7 @@ pub fn encode_client_command(
     if !client.session.login.is_unrestricted() {
         add_user_trailer(client, command, start, out);
     }
-    if client.session.is_no_touch && catalog.version() >= version::THIRD {
+    if client.session.is_no_touch && catalog.supports(Feature::NoTouch) {
         mutation::set_no_touch(&mut out[start..]);
     }
     if client.script.is_encoding {
@@ -98,7 +99,7 @@ pub fn encode_client_command(
     {
         mutation::add_trailer(out, start, Trailer::SubscriberCounts, counts);
     }
-    if may_run_scripts(command) && catalog.version() >= version::FOURTH {
+    if may_run_scripts(command) && catalog.supports(Feature::LoggedRenames) {
         mutation::add_trailer(out, start, Trailer::Renames, Renames::local().as_bytes());
     }
 }

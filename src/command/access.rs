@@ -3,6 +3,7 @@
 //! By default, a read command has the flags `RO access`, and a write command `RW access update`. This file lists the
 //! exceptions. `COMMAND` and the ACL checks use these flags.
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::data::acl::Permission;
 use crate::net::resp::Args;
@@ -255,7 +256,9 @@ impl Access {
                 (READ_AND_UPDATE, READ_AND_UPDATE)
             }
             (OVERWRITE, _)
-                if spec.name == "set" && version >= version::SECOND && has_comparison(args) =>
+                if spec.name == "set"
+                    && Feature::ExtendedCommands.is_in(version)
+                    && has_comparison(args) =>
             {
                 (UPDATE, UPDATE)
             }
@@ -312,7 +315,7 @@ fn set_options(args: Args<'_>) -> impl Iterator<Item = usize> {
 /// Whether this is a `SET` with the word `get` anywhere after its key, before cluster version 3. That counted as the
 /// option, and scripts of that time must replay alike.
 pub(super) fn takes_value_for_get_option(spec: &Spec, args: Args<'_>, version: u16) -> bool {
-    version < version::THIRD
+    !Feature::CorrectedCommands.is_in(version)
         && spec.name == "set"
         && (2..args.len()).any(|index| args.is(index, "get"))
 }

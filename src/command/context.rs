@@ -6,6 +6,7 @@ mod rng;
 
 use std::sync::Arc;
 
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::data::acl::User;
 use crate::data::keyspace::{
@@ -123,10 +124,10 @@ impl Context<'_> {
         self.expiry_cutoff_ms == 0
     }
 
-    /// Whether the cluster version is at least `version` at this log position.
+    /// Whether the cluster version at this log position has `feature`.
     #[inline]
-    pub fn version_at_least(&self, version: u16) -> bool {
-        self.catalog.version() >= version
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.catalog.supports(feature)
     }
 
     /// The catalog, including changes by this command and earlier ones in its transaction.

@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 
 use super::spec::Spec;
@@ -38,7 +39,7 @@ static VERSION_2_DOCS: LazyLock<HashMap<&str, Docs>> = LazyLock::new(|| {
 
 impl Docs {
     pub fn for_version(spec: &Spec, version: u16) -> Docs {
-        if version < version::THIRD
+        if !Feature::RevisedTexts.is_in(version)
             && let Some(docs) = VERSION_2_DOCS.get(spec.name)
         {
             return *docs;
@@ -82,7 +83,7 @@ pub(super) fn deprecation(spec: &Spec, version: u16) -> Option<(&'static str, &'
     let released = include_str!("replacements_v2.txt")
         .lines()
         .find_map(|line| line.strip_prefix(spec.name)?.strip_prefix('\t'))
-        .filter(|_| version < version::THIRD);
+        .filter(|_| !Feature::RevisedTexts.is_in(version));
     Some((since, released.unwrap_or(current)))
 }
 

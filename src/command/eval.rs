@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::key_version::Version;
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::{self, Input};
 use crate::net::resp::{Args, Error, Protocol, parse_int};
@@ -220,7 +221,7 @@ fn check_writes_allowed(context: &Context<'_>, is_read_only: bool) -> Result<(),
         ));
     }
     let is_on_replica = context.latest_catalog().has_active_source()
-        && context.version_at_least(version::SECOND)
+        && context.supports(Feature::SourceTransactions)
         && !context.is_from_source()
         && !context.catalog.is_eventually_consistent(context.db);
     match is_on_replica {

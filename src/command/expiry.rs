@@ -1,6 +1,7 @@
 //! Parses time arguments: `EX`, `PXAT`, `EXPIRE` and the like.
 
 use crate::base::limits::EXPIRY_MS_MAX;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::net::resp::{Error, parse_int};
 
@@ -110,7 +111,7 @@ pub(super) fn parse_expiry_ms(
 /// A stored expiry as commands report and compare it: clamped to [`EXPIRY_MS_MAX`] from cluster version 2 on. At
 /// cluster version 1, `RESTORE` could store a larger expiry, which commands then treated as negative.
 pub(super) fn reported_expiry_ms(context: &Context<'_>, at_ms: u64) -> u64 {
-    match context.version_at_least(version::SECOND) {
+    match context.supports(Feature::ClampedExpiry) {
         true => at_ms.min(EXPIRY_MS_MAX),
         false => at_ms,
     }

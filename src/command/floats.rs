@@ -1,5 +1,6 @@
 //! Parses the floats in commands and values, which may be hexadecimal from cluster version 3 on.
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::data::value::LongDouble;
 use crate::net::resp::{Error, HexFloat, parse_double};
@@ -42,7 +43,7 @@ impl Context<'_> {
     #[inline]
     pub fn floats(&self) -> FloatSyntax {
         FloatSyntax {
-            allows_hex: self.version_at_least(version::THIRD),
+            allows_hex: self.supports(Feature::CorrectedCommands),
         }
     }
 }

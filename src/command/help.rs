@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::net::resp::Reply;
 
@@ -28,7 +29,7 @@ pub(super) fn help_at_version(container: &str, version: u16) -> Reply<'static> {
                 .collect()
         })
     });
-    let containers = &LINES_BY_VERSION[usize::from(version >= version::THIRD)];
+    let containers = &LINES_BY_VERSION[usize::from(Feature::RevisedTexts.is_in(version))];
     let lines = containers.iter().find(|(name, _)| *name == container);
     let lines = lines.map_or(&[][..], |(_, lines)| lines.as_slice());
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())

@@ -4,6 +4,7 @@
 //! specifications.
 
 use crate::base::glob;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
@@ -382,7 +383,7 @@ fn getkeys(
     render: impl Fn(&[u8], Access) -> Reply<'static>,
 ) -> Result<Reply<'static>, Error> {
     let resolve = |args| resolve_with(args, |name| renames.find(name));
-    let since_v2 = version >= version::SECOND;
+    let since_v2 = Feature::ExtendedCommands.is_in(version);
     let name = args.try_get(0).unwrap_or_default();
     let spec = match (renames.find(name), args.try_get(1)) {
         (Some(container), Some(word)) if !container.subcommands.is_empty() => {
@@ -407,7 +408,7 @@ fn getkeys(
     let once = prefix.and_then(|(options, _)| options.once);
     // Before cluster version 3, `ONCE` is a syntax error, and all keys of `WITH` are reported as only read.
     let (command, args) = match prefix {
-        Some((_, inner)) if version >= version::THIRD => {
+        Some((_, inner)) if Feature::Once.is_in(version) => {
             found.extend(once.map(|once| render(once.key, Access::RECEIPT)));
             (resolve(args.skip(inner)).ok(), args.skip(inner))
         }

@@ -22,6 +22,7 @@
 
 use std::borrow::Cow;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::net::resp::{Args, OwnedArgs, Span};
 
@@ -243,7 +244,9 @@ pub fn user(bytes: &[u8], header: MutationHeader) -> Option<&[u8]> {
 pub fn record_name_case(out: &mut Vec<u8>, start: usize, name: &[u8], cluster_version: u16) {
     if !name.iter().any(u8::is_ascii_lowercase) {
         set_flag(&mut out[start..], UPPER_CASE_NAME_FLAG);
-    } else if name.iter().any(u8::is_ascii_uppercase) && cluster_version >= version::SECOND {
+    } else if name.iter().any(u8::is_ascii_uppercase)
+        && Feature::CommandNameCase.is_in(cluster_version)
+    {
         add_trailer(out, start, Trailer::Name, name);
     }
 }

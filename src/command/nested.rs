@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::data::keyspace::LoanKey;
 use crate::data::value::{DIGEST_BYTES, Digest};
@@ -32,7 +33,7 @@ pub fn run_nested(
 ) -> Reply<'static> {
     if spec.is_publish_command() {
         let is_origin = context.is_origin;
-        if context.is_from_source() && context.version_at_least(version::SECOND) {
+        if context.is_from_source() && context.supports(Feature::SourceFidelity) {
             // The message comes from the `REPLICAOF` source. Each node delivers it to its own subscribers once it has
             // applied the preceding writes.
             listener.publish(spec, args, Fanout::Replica { is_origin });

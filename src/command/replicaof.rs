@@ -17,6 +17,7 @@
 //! TTL.
 
 use crate::base::limits::DATABASES;
+use crate::catalog::Feature;
 use crate::catalog::{CatalogChange, DroppedWrites, SourcePhase, SourcePosition, version};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
@@ -120,7 +121,7 @@ pub fn may_write_while_replicating(spec: &Spec) -> bool {
 /// Whether a client's `command`, encoded for the log, is rejected without running while the cluster replicates from a
 /// source.
 pub fn is_rejected_while_replicating(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
-    if spec.id != EXEC_ID || cluster_version < version::SECOND {
+    if spec.id != EXEC_ID || !Feature::SourceTransactions.is_in(cluster_version) {
         return spec.flags.has(Flags::WRITE) && !may_write_while_replicating(spec);
     }
     // A script is rejected only when it attempts a write, inside a transaction as well as outside.
@@ -137,7 +138,7 @@ pub fn is_rejected_while_replicating(spec: &Spec, command: &[u8], cluster_versio
 
 /// The reply to a command for which [`is_rejected_while_replicating`] is true.
 pub fn read_only_error(spec: &Spec, cluster_version: u16) -> Error {
-    match spec.id == EXEC_ID && cluster_version >= version::SECOND {
+    match spec.id == EXEC_ID && Feature::SourceTransactions.is_in(cluster_version) {
         true => Error::new(format!(
             "EXECABORT Transaction discarded because of: {}",
             READ_ONLY.0
@@ -245,7 +246,7 @@ fn apply_batch(
     let position = position.ok_or(Error::from_static(
         "ERR invalid replication offset of the source",
     ))?;
-    let counts_dropped = context.version_at_least(version::SECOND);
+    let counts_dropped = context.supports(Feature::SourceFidelity);
     let starts_full_sync = position.phase == SourcePhase::Loading && position != source.position;
     let (mut dropped, offset) = match counts_dropped && starts_full_sync {
         true => (Some(DroppedWrites::default()), 0),
@@ -259,7 +260,7 @@ fn apply_batch(
     let (mut failed, mut first_error, mut spans) = (0, None, Vec::new());
     let now_ms = context.now_ms;
     context.expiry_cutoff_ms = 0;
-    if context.version_at_least(version::FOURTH) {
+    if context.supports(Feature::LoggedRenames) {
         // No node has accepted the source's scripts, so no node's names apply.
         context.renames = Renames::NONE;
     }

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use crate::base::limits::DATABASES;
 use crate::base::metrics::count_error_reply;
 use crate::base::slot::{Placement, slot_of};
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, UndeclaredKeys, version};
 use crate::command::lua::Server;
 use crate::data::acl::{Permission, User};
@@ -212,7 +213,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
 
     fn run(&mut self, args: Args<'_>) -> Result<Reply<'static>, Error> {
         let spec = self.resolve_command(args)?;
-        let is_v1 = !self.context.version_at_least(version::SECOND);
+        let is_v1 = !self.context.supports(Feature::ScriptExtensions);
         // `WAITAOF` is flagged `noscript` as in Redis 7.2, but from cluster version 2 on scripts may call it, as in
         // later Redis releases.
         if spec.flags.has(Flags::NOSCRIPT) && (is_v1 || spec.name != "waitaof") {
@@ -449,7 +450,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         let is_partitioned = self.context.catalog.is_partitioned();
         // A script can store the error text in a key, so log entries of older cluster versions must replay with the old
         // wording.
-        let advice = match self.context.version_at_least(version::THIRD) {
+        let advice = match self.context.supports(Feature::RevisedTexts) {
             true => "pass them after",
             false => "name them behind",
         };
@@ -558,7 +559,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             name if name == "command" || name.starts_with("command|") => {
                 command_under(args, self.context.catalog.version(), self.context.renames)?
             }
-            _ if !self.context.version_at_least(version::SECOND) => {
+            _ if !self.context.supports(Feature::ScriptExtensions) => {
                 return Err(NOT_ALLOWED_IN_SCRIPT);
             }
             "publish" | "spublish" => self.publish(spec, args)?,
@@ -620,7 +621,7 @@ impl Server for ScriptCallHandler<'_, '_> {
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error> {
         let spec = self.resolve_command(args)?;
         // The keys of `WITH` depend on the names of this node, so check the command that it wraps.
-        if spec.name == "with" && self.context.version_at_least(version::FOURTH) {
+        if spec.name == "with" && self.context.supports(Feature::LoggedRenames) {
             let (_, inner) = parse_with_prefix_under(args, self.context.renames)?;
             return self.may_call(args.skip(inner));
         }

@@ -11,6 +11,7 @@
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::base::limits::SCRIPT_PROVISIONAL_WORK;
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, version};
 use crate::net::resp::{Args, Error};
 
@@ -63,7 +64,7 @@ pub(super) struct StopControl {
 impl StopControl {
     pub fn new(context: &Context<'_>, is_function: bool, no_writes: bool) -> StopControl {
         let mut mode = context.script_mode;
-        mode.is_provisional &= context.version_at_least(version::THIRD);
+        mode.is_provisional &= context.supports(Feature::ProvisionalScripts);
         StopControl {
             is_function,
             mode,

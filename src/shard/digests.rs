@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::data::keyspace::{DigestRequest, KeyDigest};
 use crate::data::value::SampleRound;
@@ -31,7 +32,7 @@ impl Shard {
             DigestRequest::Sum(slice) => {
                 let round = SampleRound {
                     number: index,
-                    limits_elements: self.catalog.version() >= version::THIRD,
+                    limits_elements: self.catalog.supports(Feature::BoundedDigests),
                 };
                 let mut digest = self.keyspace.sampled_digest(slice, &slots, round);
                 digest += catalog_digest.unwrap_or_default();

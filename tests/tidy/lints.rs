@@ -298,3 +298,43 @@ fn refusals_and_unknown_outcomes_are_not_written_as_text() {
     }
     assert_no_violations("error codes as text: use `Unavailable`", violations);
 }
+
+#[test]
+fn cluster_versions_are_not_compared_with_constants() {
+    let mut violations = Vec::new();
+    for file in sources("src") {
+        for (number, line) in file.non_test_code_lines() {
+            let is_compared = |version: &&str| {
+                let before = line.split_once(version).map_or("", |(before, _)| before);
+                let before = before
+                    .trim_end_matches("crate::catalog::")
+                    .trim_end_matches("Some(");
+                [" < ", " <= ", " > ", " >= "]
+                    .iter()
+                    .any(|operator| before.ends_with(operator))
+            };
+            if ["version::SECOND", "version::THIRD", "version::FOURTH"]
+                .iter()
+                .any(is_compared)
+            {
+                violations.push(format!("{}:{number}", file.path));
+            }
+        }
+    }
+    assert_no_violations(
+        "comparisons of the cluster version: name a `Feature`",
+        violations,
+    );
+}
+
+#[test]
+fn peer_payloads_are_read_by_one_reader() {
+    let mut violations = Vec::new();
+    for file in sources("src/node") {
+        let lines = file
+            .non_test_code_lines()
+            .filter(|(_, line)| line.contains(".try_get_u"));
+        violations.extend(lines.map(|(number, _)| format!("{}:{number}", file.path)));
+    }
+    assert_no_violations("use `base::payload::Payload`", violations);
+}

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::slot_set::SlotSet;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::spec::Spec;
 use crate::data::keyspace::{
@@ -268,7 +269,7 @@ impl Context<'_> {
     pub fn local_shard(&self) -> Option<LocalShard<'_>> {
         // Entries of earlier cluster versions replay as they ran.
         let is_visible =
-            self.dataset.visibility == Visibility::Local || !self.version_at_least(version::FOURTH);
+            self.dataset.visibility == Visibility::Local || !self.supports(Feature::LogicalState);
         is_visible.then(|| LocalShard {
             keyspace: self.dataset.keyspace,
             database: self.dataset.keyspace.db(self.db),

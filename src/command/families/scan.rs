@@ -1,6 +1,7 @@
 //! Cursor and option parsing shared by `SSCAN`, `HSCAN` and `ZSCAN`.
 
 use crate::base::glob;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Group;
@@ -44,7 +45,7 @@ impl ScanOptions {
             count: DEFAULT_COUNT,
             names_only: false,
         };
-        let has_flags = context.version_at_least(version::SECOND);
+        let has_flags = context.supports(Feature::ExtendedCommands);
         let mut arg_index = 3;
         while arg_index < args.len() {
             let no_values = has_flags && args.is(arg_index, "novalues");

@@ -4,6 +4,7 @@
 //! The request stays in its connection's input buffer until the other cores and nodes have answered, so the counts
 //! cover every subscription that was confirmed before the client sent the request.
 
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, version};
 use crate::client::{Client, PendingSubscriberCounts};
 use crate::command::session::Transaction;
@@ -58,7 +59,7 @@ impl PubSub {
         if let Some(pending) = &client.subscriber_counts {
             return pending.counts.is_some();
         }
-        if catalog.version() < version::SECOND {
+        if !catalog.supports(Feature::ScriptExtensions) {
             return true;
         }
         let mut is_needed = false;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::base::clock;
+use crate::catalog::Feature;
 use crate::catalog::{Source, SourcePhase, SourcePosition, version};
 use crate::net::resp_client::{Info, Reply, RespClient, await_rdb_header};
 
@@ -40,7 +41,7 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
     let current = &source.position;
     let is_synced = current.phase == SourcePhase::Streaming;
     let is_counted = source.dropped_writes.is_some();
-    let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
+    let can_resume = is_synced && (is_counted || !Feature::SourceFidelity.is_in(cluster.version()));
     if !can_resume {
         // A new leader's replication position may be outdated. Committing an empty batch fails in that case, which
         // avoids a needless full sync.

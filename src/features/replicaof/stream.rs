@@ -9,6 +9,7 @@ use crate::base::clock;
 use crate::base::limits::{
     DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
 };
+use crate::catalog::Feature;
 use crate::catalog::{DroppedWrites, Source, SourcePosition, version};
 use crate::command::is_db_independent;
 use crate::net::resp::encode_command;
@@ -110,8 +111,8 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
                 last_ack = Instant::now();
                 self.acknowledge(remote)?;
             }
-            let needs_full_sync =
-                self.dropped_writes.is_none() && self.cluster.version() >= version::SECOND;
+            let needs_full_sync = self.dropped_writes.is_none()
+                && Feature::SourceFidelity.is_in(self.cluster.version());
             if needs_full_sync || !self.cluster.should_replicate(self.source) {
                 return Ok(());
             }
@@ -213,7 +214,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
         // A transaction that exceeds one batch is applied in several: completely, but not atomically.
         let is_full = self.batch.bytes + command.len() > TRANSACTION_BYTES_MAX
             || (self.batch.command_count() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
-                && self.cluster.version() < version::SECOND);
+                && !Feature::SourceFidelity.is_in(self.cluster.version()));
         if is_full && !self.batch.is_empty() {
             self.commit()?;
         }

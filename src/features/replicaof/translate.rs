@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::base::limits::{ARGS_MAX_VERSION_1, DATABASES};
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::{Flags, Route, Spec, mutation, table};
 use crate::data::value::{Value, ValueRef};
@@ -91,7 +92,7 @@ pub fn encode_mutation_for_version(
             spec.name, spec.version
         ));
     }
-    if words.len() > ARGS_MAX_VERSION_1 && cluster_version() < version::SECOND {
+    if words.len() > ARGS_MAX_VERSION_1 && !Feature::LongRequests.is_in(cluster_version()) {
         return Err(format!(
             "'{}' takes at most {ARGS_MAX_VERSION_1} arguments until every node is upgraded",
             spec.name

@@ -12,6 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::payload::Payload;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::node::order::read_index::ReadIndex;
 use crate::node::order::renewals::SlotFilter;
@@ -129,7 +130,7 @@ impl Rpc {
 
     /// Lets the followers elect a successor without waiting for the lease, unless this node serves reads from it.
     pub fn update_lease_waiver(&self) {
-        let is_supported = self.transport.cluster_version() >= version::THIRD;
+        let is_supported = Feature::LeaseWaiver.is_in(self.transport.cluster_version());
         self.group
             .set_waives_lease(is_supported && !self.reads_by_lease.get());
     }

@@ -44,6 +44,7 @@ use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::SCRIPT_KILL_TIMEOUT_MS;
 use crate::base::payload::Payload;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::lua;
 use crate::features::eventual::PeerSync;
@@ -273,7 +274,7 @@ impl Rpc {
 
     /// Whether all members of this node's group can read a call id in the log.
     pub fn supports_call_ids(&self) -> bool {
-        self.transport.cluster_version() >= version::THIRD
+        Feature::CallIds.is_in(self.transport.cluster_version())
     }
 
     /// The id and address of each member of this node's group.

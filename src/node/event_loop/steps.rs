@@ -13,7 +13,7 @@ use crate::node::core::message::Message;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
 use crate::psync::{self, Pipe};
-use crate::rt::Parker;
+use crate::client::Clients;
 use crate::rt::Parker;
 use crate::shard::Shard;
 

@@ -18,6 +18,7 @@ use super::local_node::ok_response;
 use super::task_lock::TaskLock;
 use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::base::payload::Payload;
+use crate::catalog::Feature;
 use crate::catalog::{CatalogChange, version};
 use crate::command::group_split;
 use crate::command::handover::BUMP_REVISION_ID;
@@ -121,7 +122,7 @@ impl CatalogMirror {
             self.node.map().highest_catalog_revision(),
             self.node.catalog(),
         );
-        let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
+        let is_due = highest > catalog.revision() && catalog.supports(Feature::Epochs);
         let Some(mirroring) = is_due.then(|| self.lock.try_lock()).flatten() else {
             return;
         };

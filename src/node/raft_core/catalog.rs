@@ -19,6 +19,7 @@ use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, CatalogChange, directory, version, version_of_setting};
 use crate::command::ConfiguredUsers;
 use crate::node::cluster::initial_settings::InitialSettings;
@@ -305,13 +306,13 @@ impl RaftCore {
             return;
         }
         tracing::info!("cluster version is {version}");
-        if version >= crate::catalog::version::SECOND {
+        if Feature::PackedCheckpointRows.is_in(version) {
             self.state_machine.store.allow_packed_rows();
         }
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
             cluster.rpc.update_lease_waiver();
-            if version >= crate::catalog::version::THIRD {
+            if Feature::CallPipelining.is_in(version) {
                 self.sequencer
                     .set_call_pipelining(CallPipelining::IfDistant);
             }

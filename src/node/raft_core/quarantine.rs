@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use crate::base::clock;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::data::keyspace::DigestRequest;
 use crate::node::cluster::digests::{DigestSample, Mark, StoredMark};
@@ -164,7 +165,7 @@ impl RaftCore {
             }
             _ => {
                 let confirmed = self.digests.confirm_alone();
-                if self.catalog_proposer.version() < version::FOURTH {
+                if !Feature::LoggedDigests.is_in(self.catalog_proposer.version()) {
                     return;
                 }
                 if !confirmed.is_empty() {

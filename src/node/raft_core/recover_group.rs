@@ -22,6 +22,7 @@ use crate::base::config::{Config, RecoveryOptions};
 use crate::base::limits::{RECOVERY_EPOCH_OFFSET_COUNT, RECOVERY_EPOCH_STEP};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
+use crate::catalog::Feature;
 use crate::catalog::{CatalogChange, SplitAttempt, version};
 use crate::command::group_split::RELEASE_SLOTS_ID;
 use crate::command::handover::{
@@ -195,9 +196,12 @@ impl GroupRecovery {
     /// Whether the group can continue at cluster version 3: it is at that version already, or all groups have responded
     /// and support it.
     fn supports_version_3(&self) -> bool {
-        let is_supported = self.survey.common_version() >= Some(version::THIRD)
-            && self.version_max >= version::THIRD;
-        self.version >= version::THIRD
+        let is_supported = self
+            .survey
+            .common_version()
+            .is_some_and(|version| Feature::Epochs.is_in(version))
+            && Feature::Epochs.is_in(self.version_max);
+        Feature::Epochs.is_in(self.version)
             || is_supported && self.is_partitioned() && self.unresponsive_groups().is_empty()
     }
 
@@ -253,7 +257,7 @@ impl GroupRecovery {
         } else if !self.supports_version_3()
             || survey
                 .common_version()
-                .is_some_and(|common| common < version::THIRD)
+                .is_some_and(|common| !Feature::Epochs.is_in(common))
         {
             Some(
                 "--as-group needs cluster version 3: upgrade the nodes of the other groups first."

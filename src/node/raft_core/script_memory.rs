@@ -11,6 +11,7 @@ use crate::base::limits::{
     SCRIPT_MEMORY_AUTO_BYTES_MIN, SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN,
     SCRIPT_SPARE_MEMORY_DIVISOR,
 };
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, CatalogChange, version};
 use crate::command::lua;
 use crate::rt::memory;
@@ -101,7 +102,7 @@ impl RaftCore {
     /// Adds this node's script memory limit to `change`, if the catalog has a different value. A change that raises the
     /// cluster version to 3 includes the limit, so that no script runs at version 3 before the limit applies.
     pub fn report_script_memory(&self, catalog: &Catalog, change: &mut CatalogChange) {
-        if change.version().unwrap_or(catalog.version()) < version::THIRD {
+        if !Feature::SharedScriptMemoryLimit.is_in(change.version().unwrap_or(catalog.version())) {
             return;
         }
         let (node_id, bytes) = (

@@ -21,6 +21,7 @@ use crate::base::clock;
 use crate::base::error::{ErrorCode, REMOVED_MESSAGE, Unavailable, WITHHELD_VOTE_MESSAGE};
 use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::slot_of;
+use crate::catalog::Feature;
 use crate::catalog::{SourcePhase, version};
 use crate::client::{Client, Flow};
 use crate::command::session::Transaction;
@@ -215,7 +216,7 @@ impl Engine {
 
     /// Rejects a command with more arguments than nodes at cluster version 1 can decode, while such nodes may exist.
     fn argument_limit_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
-        if self.catalog.version() >= version::SECOND {
+        if self.catalog.supports(Feature::LongRequests) {
             return None;
         }
         let mut count = args.len();

@@ -6,6 +6,7 @@ use crate::base::error::Unavailable;
 use crate::base::escape;
 use crate::base::limits::{DIFF_KEYS_DEFAULT, DIFF_KEYS_MAX};
 use crate::base::slot::{Placement, SLOTS, shard_of, slot_of};
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::net::resp::{Error, Protocol, Reply, parse_int};
@@ -307,7 +308,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     // Leaders of earlier versions cannot scan a slot.
     let needs_leader = !is_local_enough
         && engine.slots().contains(slot as u16)
-        && engine.catalog.version() >= version::THIRD;
+        && engine.catalog.supports(Feature::ClusterScope);
     if needs_leader || answers_for_other_groups(&engine.catalog, client) {
         if engine.must_wait_to_forward(client, Placement::AllSlots) {
             return Flow::Retry;

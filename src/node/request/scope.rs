@@ -2,6 +2,7 @@
 //! refuses the command. quorate's own tools always get the scope `group`, because they visit each group themselves.
 
 use crate::catalog::Catalog;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::client::Client;
 use crate::command::{Spec, is_keyspace_wide, mutation};
@@ -54,7 +55,7 @@ pub(super) fn must_wait_for_events(
 pub(super) fn multi_shard_header_slot(catalog: &Catalog, client: &Client, spec: &Spec) -> u16 {
     let is_exempt = is_keyspace_wide(spec)
         && client.session.is_quorate_tool()
-        && catalog.version() >= version::THIRD;
+        && catalog.supports(Feature::ClusterScope);
     match is_exempt {
         true => mutation::LOCAL_GROUP_SLOTS,
         false => mutation::NO_SINGLE_SLOT,

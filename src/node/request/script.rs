@@ -6,6 +6,7 @@ use futures::future::OptionFuture;
 use super::features::subscription_requests;
 use crate::base::config::Durability;
 use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::client::fail_now;
 use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, reply_now};
@@ -79,7 +80,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        let is_provisional = self.catalog.version() >= version::THIRD
+        let is_provisional = self.catalog.supports(Feature::ProvisionalScripts)
             && client.session.reply_mode == ReplyMode::On
             && client.session.transaction.is_none()
             && !client.script.is_pipelining(self.now_ms)

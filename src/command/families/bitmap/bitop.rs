@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -35,7 +36,7 @@ impl Operation {
             b"OR" => Operation::Or,
             b"XOR" => Operation::Xor,
             b"NOT" => Operation::Not,
-            _ if !context.version_at_least(version::SECOND) => return Err(Error::SYNTAX),
+            _ if !context.supports(Feature::ExtendedCommands) => return Err(Error::SYNTAX),
             b"DIFF" => Operation::Diff,
             b"DIFF1" => Operation::Diff1,
             b"ANDOR" => Operation::AndOr,

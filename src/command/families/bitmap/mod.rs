@@ -15,6 +15,7 @@ pub(in crate::command) use specs::SPECS;
 use std::borrow::Cow;
 
 use crate::base::limits::BULK_BYTES_MAX;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -126,7 +127,7 @@ impl BitmapRange {
 }
 
 fn bitcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    if args.len() == 3 && !context.version_at_least(version::SECOND) {
+    if args.len() == 3 && !context.supports(Feature::ExtendedCommands) {
         return Err(Error::SYNTAX);
     }
     let range = BitmapRange::parse(args, 2)?;

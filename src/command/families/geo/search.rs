@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
@@ -67,7 +68,7 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, command: GeoCommand)
         command,
         set,
         args,
-        context.version_at_least(version::SECOND),
+        context.supports(Feature::ExtendedCommands),
     )?;
     if context.in_script {
         context.sink.scanned_units = search_cost(context.peek::<SortedSet>(source)?, &request);

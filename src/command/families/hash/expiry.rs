@@ -4,6 +4,7 @@
 //! does for expired keys. A command that writes to an expired field removes the field first.
 
 use crate::base::limits::EXPIRE_SCAN_KEYS;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{TimeUnit, reported_expiry_ms};
@@ -202,7 +203,7 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     let (mut replies, mut effects) = (Vec::new(), ExpiryEvents::default());
     // Before cluster version 3 (the feature level that all nodes support), `HPERSIST` revived expired fields that the
     // leader had not removed yet. Log entries from those versions must replay with that bug.
-    let revives = !context.version_at_least(version::THIRD);
+    let revives = !context.supports(Feature::CorrectedCommands);
     if let Some(mut hash) = context.change::<Hash>(key)? {
         for field in request.fields() {
             let time = time_of(&hash, field);
@@ -271,7 +272,7 @@ pub(super) fn hgetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value ..`
 pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, now_ms) = (args.get(1), context.now_ms);
-    let command = match context.version_at_least(version::SECOND) {
+    let command = match context.supports(Feature::ExtendedCommands) {
         true => FieldsCommand::Hsetex,
         false => FieldsCommand::HsetexV1,
     };

@@ -2,6 +2,7 @@
 
 use crate::base::legacy;
 use crate::base::limits::EXPIRY_MS_MAX;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::invalid_time_error;
@@ -140,7 +141,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         _ if options.is_absolute_ttl => ttl_ms,
         _ => context.now_ms.saturating_add(ttl_ms),
     };
-    if context.version_at_least(version::SECOND) {
+    if context.supports(Feature::ClampedExpiry) {
         if expires_at_ms > EXPIRY_MS_MAX {
             return Err(invalid_time_error("restore"));
         }

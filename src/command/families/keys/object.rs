@@ -4,6 +4,7 @@
 //! return an error.
 
 use crate::base::config::EvictionOrder;
+use crate::catalog::Feature;
 use crate::catalog::version::THIRD;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
@@ -189,7 +190,7 @@ fn reply_for_key<'k>(
 }
 
 pub(super) fn help<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
-    let lines = if context.version_at_least(THIRD) {
+    let lines = if context.supports(Feature::RevisedTexts) {
         HELP_LINES
     } else {
         HELP_LINES_BEFORE_V3

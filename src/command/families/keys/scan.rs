@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut};
 
 use crate::base::glob;
 use crate::base::limits::SCAN_SHARD_KEYS_MIN;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::{Context, LocalShard, Rng};
 use crate::command::spec::Outcome;
@@ -99,7 +100,7 @@ impl<'a> ScanOptions<'a> {
             type_name: None,
         };
         for arg_index in (2..args.len()).step_by(2) {
-            if args.is(arg_index, "novalues") && context.version_at_least(version::SECOND) {
+            if args.is(arg_index, "novalues") && context.supports(Feature::ExtendedCommands) {
                 return Err(NOVALUES_UNSUPPORTED_ERROR);
             }
             let value = args.try_get(arg_index + 1).ok_or(Error::SYNTAX)?;

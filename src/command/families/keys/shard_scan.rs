@@ -11,6 +11,7 @@
 
 use std::sync::OnceLock;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Combine, Outcome, Route, Spec};
@@ -23,7 +24,9 @@ use super::scan::{ScanOptions, cursor_at, parse_cursor, position_in};
 #[inline]
 pub fn spec_at_version(spec: &'static Spec, cluster_version: u16) -> &'static Spec {
     static SHARD_SCAN: OnceLock<Spec> = OnceLock::new();
-    match spec.route == Route::ReadAll(Combine::ScanPage) && cluster_version < version::FOURTH {
+    match spec.route == Route::ReadAll(Combine::ScanPage)
+        && !Feature::ShardlessScanCursor.is_in(cluster_version)
+    {
         true => SHARD_SCAN.get_or_init(|| Spec {
             handler: Some(scan),
             route: Route::ReadAll(Combine::ShardInCursor),

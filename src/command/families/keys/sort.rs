@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::base::slot::slot_of;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::floats::FloatSyntax;
@@ -206,7 +207,7 @@ fn sorted_replies<'k>(
         Some(_) => return Err(Error::WRONG_TYPE),
     };
     let is_set = matches!(value, Some(ValueRef::Set(_)));
-    let is_in_script = context.in_script && context.version_at_least(version::SECOND);
+    let is_in_script = context.in_script && context.supports(Feature::ExtendedCommands);
     let needs_order = options.destination.is_some() || is_in_script;
     if is_set && needs_order {
         // A set's iteration order must not affect a result that is stored or returned to a script. Without this sort,

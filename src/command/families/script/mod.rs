@@ -8,12 +8,13 @@ pub(in crate::command) mod scripts;
 #[cfg(test)]
 mod tests;
 
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, version};
 use crate::command::lua::{self, Limits};
 
 /// The Lua engine version and the script resource limits that are in effect according to `catalog`.
 pub(in crate::command) fn effective_script_limits(catalog: &Catalog) -> Limits {
-    if catalog.version() < version::SECOND {
+    if !catalog.supports(Feature::ScriptExtensions) {
         return Limits::V1;
     }
     let limits = catalog.script_limits();

@@ -3,6 +3,7 @@
 use crate::base::limits::{
     STREAM_ENTRY_BYTES_MAX, STREAM_TRIM_BLOCKS_MAX, STREAM_TRIM_ENTRIES_MAX,
 };
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
@@ -67,7 +68,7 @@ pub(super) enum Syntax {
 impl Syntax {
     pub fn from_context(context: &Context<'_>) -> Syntax {
         match (
-            context.version_at_least(version::SECOND),
+            context.supports(Feature::ExtendedCommands),
             context.is_from_source(),
         ) {
             (false, _) => Syntax::ClusterVersion1,

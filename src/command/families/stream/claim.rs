@@ -1,5 +1,6 @@
 //! `XCLAIM` and `XAUTOCLAIM`: reassigning pending entries to another consumer.
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_at_least;
@@ -150,7 +151,7 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     // A Redis primary replicates `XREADGROUP` as an `XCLAIM` with `FORCE` and `LASTID`. Recognize that form, so that it
     // advances the group's `entries-read` counter.
     let is_replicated_read = context.is_from_source()
-        && context.version_at_least(version::SECOND)
+        && context.supports(Feature::SourceFidelity)
         && options.force
         && requested_ids == [options.last_id];
     let claimed = with_consumer(context, key, &claim, |stream| {

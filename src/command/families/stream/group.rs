@@ -1,5 +1,6 @@
 //! `XGROUP`: creates, repositions and deletes consumer groups and consumers.
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
@@ -42,7 +43,7 @@ impl XgroupOptions {
     /// The value of `ENTRIESREAD`. From cluster version 2 on, it is capped at the number of entries ever added.
     fn entries_read(&self, context: &Context<'_>, stream: Option<&Stream>) -> Option<u64> {
         let added = stream.map_or(0, Stream::entries_added);
-        match context.version_at_least(version::SECOND) {
+        match context.supports(Feature::StreamRules2) {
             true => self.entries_read.map(|read| read.min(added)),
             false => self.entries_read,
         }

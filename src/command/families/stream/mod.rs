@@ -25,6 +25,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Route, Spec};
@@ -33,7 +34,7 @@ use crate::data::value::StreamRules;
 /// The consumer group semantics for the current command. They depend on the cluster version (the feature level of the
 /// whole cluster) at the command's position in the Raft log, and changed with version 2.
 pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
-    match context.version_at_least(version::SECOND) {
+    match context.supports(Feature::StreamRules2) {
         true => StreamRules::V2,
         false => StreamRules::V1,
     }

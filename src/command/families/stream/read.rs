@@ -2,6 +2,7 @@
 //!
 //! With `BLOCK`, a request that finds no entries blocks its client; see `command/blocking.rs`.
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::blocking::BlockingSpec;
 use crate::command::context::Context;
@@ -71,7 +72,7 @@ fn resolve_start_id(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Erro
 pub(super) fn xread<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let context = &*context;
     let request = ReadRequest::parse(args, false, context.now_ms).map_err(|error| {
-        match error.0 == UNBALANCED_STREAMS_ERRORS[0] && context.version_at_least(version::SECOND) {
+        match error.0 == UNBALANCED_STREAMS_ERRORS[0] && context.supports(Feature::ExtendedCommands) {
             true => Error::from_static(
                 "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be \
                  specified.",

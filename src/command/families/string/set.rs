@@ -1,5 +1,6 @@
 //! `SET` and its variants, `MSET` and its variants, `GETSET`, `GETDEL` and `GETEX`.
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{TimeUnit, parse_expiry_ms};
@@ -127,7 +128,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         return Ok(Reply::Ok);
     }
     let key = args.get(1);
-    let variant = match context.version_at_least(version::SECOND) {
+    let variant = match context.supports(Feature::ExtendedCommands) {
         true => SetCommand::Set,
         false => SetCommand::SetV1,
     };

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use foldhash::{HashMap, HashMapExt};
 
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::{parse_at_least, parse_integer};
@@ -36,7 +37,7 @@ impl Aggregate {
             b"sum" => Ok(Aggregate::Sum),
             b"min" => Ok(Aggregate::Min),
             b"max" => Ok(Aggregate::Max),
-            b"count" if context.version_at_least(version::SECOND) => Ok(Aggregate::Count),
+            b"count" if context.supports(Feature::ExtendedCommands) => Ok(Aggregate::Count),
             _ => Err(Error::SYNTAX),
         }
     }

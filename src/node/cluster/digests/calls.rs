@@ -14,6 +14,7 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::base::address::NodeAddress;
 use crate::base::payload::Payload;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::node::order::sequencer::Sequencer;
 use crate::raft::response::{OK, error, parse_ok};
@@ -138,7 +139,7 @@ impl DigestPeers {
 
     /// Asks the other members for their samples, compares them with this node's, and logs the confirmed ones.
     pub async fn compare_digests(self: Rc<Self>) {
-        let logs_digests = self.transport.cluster_version() >= version::FOURTH;
+        let logs_digests = Feature::LoggedDigests.is_in(self.transport.cluster_version());
         let call = match logs_digests {
             true => PeerCall::CompareDigests,
             false => PeerCall::KeyspaceDigests,

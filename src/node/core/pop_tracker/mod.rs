@@ -17,6 +17,7 @@ use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, version};
 use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputState};
 use crate::command::mutation::{self, Trailer};
@@ -99,7 +100,7 @@ impl PopTracker {
     ) {
         // A client that has turned its replies off wants the elements dropped.
         let has_id = spec.flags.has(Flags::POP)
-            && catalog.version() >= version::THIRD
+            && catalog.supports(Feature::ConfirmedPops)
             && !client.is_reply_muted(caller.seq);
         let pop_id = has_id.then(|| self.next_pop_id());
         if let Some(id) = pop_id {

@@ -26,6 +26,7 @@ use std::rc::Rc;
 use super::leader_calls::{RETRY_INTERVAL, Request};
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, SPLIT_WAIT_MS};
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, Import, MovePhase, version};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::{ADOPT_OWNERS_ID, MOVE_STEP_ID};
@@ -98,7 +99,7 @@ impl Moves {
     /// On a leader: starts the tasks that are due. Returns whether other maintenance must wait, because this group's
     /// slots are about to change.
     pub fn run_move_maintenance(self: &Rc<Self>, catalog: &Catalog) -> bool {
-        if catalog.version() < version::THIRD {
+        if !catalog.supports(Feature::SlotMoves) {
             return false;
         }
         let phase = catalog.outgoing_move().map(|outgoing| outgoing.phase);

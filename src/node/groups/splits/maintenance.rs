@@ -16,6 +16,7 @@ use std::rc::Rc;
 use super::Splits;
 use super::UnownedKeys;
 use crate::base::limits::SPLIT_WAIT_MS;
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, SplitAttempt, version};
 use crate::command::handover::{CEDE_SLOTS_ID, COMMIT_SPLIT_ID};
 use crate::node::groups::local_node::LocalNode;
@@ -125,7 +126,7 @@ impl Maintenance {
             .groups_with_final_split()
             .find(|peer| peer.group > slots.start)?;
         // A log of epoch 0 has never been through a forced recovery, so it cannot have lost a split.
-        let may_lack = catalog.version() >= version::THIRD && self.node.group().epoch() > 0;
+        let may_lack = catalog.supports(Feature::Epochs) && self.node.group().epoch() > 0;
         (may_lack && next.group < slots.end).then_some(next)
     }
 

@@ -29,6 +29,7 @@ use crate::base::limits::{
 use crate::base::retry::Deadline;
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
+use crate::catalog::Feature;
 use crate::catalog::{Catalog, SplitAttempt, version};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::MOVE_STEP_ID;
@@ -191,7 +192,7 @@ impl Splits {
             );
         }
         Ok(
-            (catalog.version() >= version::THIRD && !self.node.is_bootstrapping())
+            (catalog.supports(Feature::Epochs) && !self.node.is_bootstrapping())
                 .then_some(last + 1),
         )
     }

@@ -12,6 +12,7 @@ use futures::future::join_all;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SLOT_CLEANUP_POLL_MS, SPLIT_WAIT_MS};
 use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
+use crate::catalog::Feature;
 use crate::catalog::version;
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, DROP_UNOWNED_KEYS_ID, FINISH_KEY_DROP_ID};
 use crate::net::resp::owned::Reply;
@@ -49,7 +50,7 @@ impl UnownedKeys {
         // A new leader's view of the group's slots may be outdated. So the internal commands carry `end`, and do
         // nothing if a later split has changed it.
         let (term, end_arg) = (self.node.group().status().term, end.to_string());
-        if self.node.catalog().version() >= version::THIRD {
+        if self.node.catalog().supports(Feature::LocalKeyDrop) {
             self.node
                 .run_internal_command(ALLOW_KEY_DROP_ID, &[end_arg.as_bytes()])
                 .await?;

@@ -1,0 +1,122 @@
+//! The behaviours that depend on the cluster version. Code asks for a [`Feature`], and never compares versions.
+//!
+//! A log entry replays under the version of its time, so a feature's version never changes. A new command or setting
+//! needs no feature: its version is in its table.
+
+use super::Catalog;
+use super::version::{FOURTH, SECOND, THIRD};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// The options, errors and limits of Redis 8.8 and Valkey 9.1 in commands that version 1 has.
+    ExtendedCommands,
+    /// More arguments than `ARGS_MAX_VERSION_1`.
+    LongRequests,
+    /// The log keeps the case of a command's name.
+    CommandNameCase,
+    /// Scripts can publish and call more commands, and have configurable limits.
+    ScriptExtensions,
+    /// `FCALL` finds a function whatever the case of its name.
+    FunctionNamesIgnoreCase,
+    /// While the cluster replicates from a source, a transaction or script is refused only if it writes.
+    SourceTransactions,
+    /// A source's messages and stream reads are replicated, its batches are larger, and dropped writes are counted.
+    SourceFidelity,
+    /// No expiry exceeds `EXPIRY_MS_MAX`.
+    ClampedExpiry,
+    /// The consumer group semantics of `StreamRules::V2`.
+    StreamRules2,
+    /// A checkpoint packs a slot's short entries into few rows.
+    PackedCheckpointRows,
+    /// Pops have ids, and can be returned or redelivered.
+    ConfirmedPops,
+    /// `keyspace-scope cluster`, and the commands on the keys of a slot or of one group.
+    ClusterScope,
+    /// The default `script-max-memory` is capped by the lowest node's limit.
+    SharedScriptMemoryLimit,
+    /// The users on disk are current.
+    SavedUsers,
+    /// A script that has had no effect can be stopped.
+    ProvisionalScripts,
+    /// Epochs and generations tell a group's logs apart after an aborted split or a forced recovery.
+    Epochs,
+    /// `RAFT MOVE` and `RAFT RETIRE`.
+    SlotMoves,
+    /// Each replica drops the keys of other groups on its own.
+    LocalKeyDrop,
+    /// A follower has several forward calls in flight.
+    CallPipelining,
+    /// Any member can tell the outcome of a call.
+    CallIds,
+    /// Followers can elect a successor without waiting for the lease.
+    LeaseWaiver,
+    /// `WITH ONCE`.
+    Once,
+    /// `CLIENT NO-TOUCH` is logged.
+    NoTouch,
+    /// The wording of help, documentation and errors.
+    RevisedTexts,
+    /// Hexadecimal floats are accepted, `HPERSIST` revives no field, and a value `get` is no option of `SET`.
+    CorrectedCommands,
+    /// A digest covers only a part of a large value.
+    BoundedDigests,
+    /// Confirmed digests are in the log.
+    LoggedDigests,
+    /// A script runs under the `rename-command` lines of its client's node.
+    LoggedRenames,
+    /// A script that may write sees no state that depends on the number of shards.
+    LogicalState,
+    /// A `SCAN` cursor names no shard.
+    ShardlessScanCursor,
+}
+
+impl Feature {
+    /// The first cluster version that has this feature.
+    #[inline]
+    pub const fn version(self) -> u16 {
+        match self {
+            Feature::ExtendedCommands
+            | Feature::LongRequests
+            | Feature::CommandNameCase
+            | Feature::ScriptExtensions
+            | Feature::FunctionNamesIgnoreCase
+            | Feature::SourceTransactions
+            | Feature::SourceFidelity
+            | Feature::ClampedExpiry
+            | Feature::StreamRules2
+            | Feature::PackedCheckpointRows => SECOND,
+            Feature::ConfirmedPops
+            | Feature::ClusterScope
+            | Feature::SharedScriptMemoryLimit
+            | Feature::SavedUsers
+            | Feature::ProvisionalScripts
+            | Feature::Epochs
+            | Feature::SlotMoves
+            | Feature::LocalKeyDrop
+            | Feature::CallPipelining
+            | Feature::CallIds
+            | Feature::LeaseWaiver
+            | Feature::Once
+            | Feature::NoTouch
+            | Feature::RevisedTexts
+            | Feature::CorrectedCommands
+            | Feature::BoundedDigests => THIRD,
+            Feature::LoggedDigests
+            | Feature::LoggedRenames
+            | Feature::LogicalState
+            | Feature::ShardlessScanCursor => FOURTH,
+        }
+    }
+
+    #[inline]
+    pub const fn is_in(self, cluster_version: u16) -> bool {
+        cluster_version >= self.version()
+    }
+}
+
+impl Catalog {
+    #[inline]
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.version())
+    }
+}
