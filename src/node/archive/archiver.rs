@@ -397,6 +397,14 @@ impl Archiver<'_> {
 
     /// Returns false if another node has written the head meanwhile.
     fn start_timeline(&mut self, continuity: Continuity, view: &LogView) -> Result<bool, String> {
+        assert!(
+            view.confirmed_ms.is_some(),
+            "only a node with a read index starts a timeline"
+        );
+        assert!(
+            continuity != Continuity::Continues,
+            "a log that continues the archive stays in its timeline"
+        );
         let listed = Inventory::list(&self.folder)?.newest_timeline();
         let timeline = listed.max(self.newest_timeline) + 1;
         if self.folder.read_head()? != self.head {
@@ -461,6 +469,10 @@ impl Archiver<'_> {
         is_stopping: bool,
     ) -> Result<(), String> {
         let (started, interval) = (Instant::now(), self.interval());
+        assert!(
+            self.is_for(view),
+            "a node appends only to its own group's folder"
+        );
         let may_pause = self.folder.is_in_bucket() && view.slots.is_all() && !is_stopping;
         self.segment = segment;
         loop {
@@ -517,6 +529,10 @@ impl Archiver<'_> {
                 .records(segment.head.next_index..view.next_index)?;
             is_within_entry = continues_in_next_record(records.last().ok_or(PURGED_REASON)?);
             for record in &records {
+                assert!(
+                    record.position.index < view.next_index,
+                    "only applied entries are archived"
+                );
                 // A group's log starts with entries of the group from which it was split.
                 let is_stamped =
                     starts_payload(record) && group_of(record.position.term) == view.group;

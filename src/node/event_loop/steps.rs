@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::base::clock;
 use crate::base::limits::INLINE_SYNC_COOLDOWN_MS;
 use crate::base::metrics::Stage;
+use crate::client::Clients;
 use crate::node::cluster::referral::Referrals;
 use crate::node::core::checkpoint::InstallProgress;
 use crate::node::core::engine::Engine;
@@ -13,7 +14,6 @@ use crate::node::core::message::Message;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
 use crate::psync::{self, Pipe};
-use crate::client::Clients;
 use crate::rt::Parker;
 use crate::shard::Shard;
 

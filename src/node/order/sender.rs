@@ -243,6 +243,7 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
     ) -> Option<(Target, bool)> {
         let position = self.in_flight.iter().position(|sent| sent.id == id)?;
         let call = self.in_flight.swap_remove(position).call;
+        let is_refused = matches!(outcome, Outcome::Refused);
         let retryable = match &outcome {
             Outcome::Done(done) if done.replies.len() == call.command_count => Vec::new(),
             Outcome::Refused => vec![true; call.items.len()],
@@ -279,6 +280,12 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
                 }
                 None => ItemResult::Uncertain,
             };
+            assert!(
+                result != ItemResult::Retry
+                    || is_refused
+                    || item.callers().iter().all(|caller| caller.is_read),
+                "a write is retried only if it has certainly not run"
+            );
             on_item(&call.target, item, result);
         }
         Some((call.target, done.is_some()))

@@ -112,6 +112,7 @@ pub fn keep_atomic(cuts: &mut [Cut], time_ms: u64) -> Result<BTreeSet<AttemptId>
         > 0
     {}
     for (cut, index) in cuts.iter_mut().zip(&indexes) {
+        assert!(*index <= cut.index, "a cut only moves back");
         cut.index = *index;
     }
     Ok(attempts

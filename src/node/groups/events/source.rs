@@ -44,6 +44,10 @@ impl Stream {
             self.queued_bytes -= self.batches.pop_front()?.len();
             self.cursor += 1;
         }
+        assert!(
+            !self.batches.is_empty() || self.queued_bytes == 0,
+            "every queued event is counted once"
+        );
         Some(())
     }
 

@@ -129,8 +129,12 @@ impl FanOut {
                 self.has_timed_out |= reply.has_timed_out;
                 let bytes = reply.result.map_err(Failure::from);
                 match bytes.and_then(|bytes| Ok(Part::parse(&bytes)?)) {
+                    Ok(part) if !part.covered.is_subset(&self.remaining) => {
+                        let text =
+                            "ERR another group has replied for slots that it was not asked about";
+                        failure.get_or_insert(Error::from_static(text).into());
+                    }
                     Ok(part) if !part.covered.is_empty() => {
-                        debug_assert!(part.covered.is_subset(&self.remaining));
                         self.remaining = self.remaining.difference(&part.covered);
                         self.write_positions.extend(reply.write_position);
                         parts.push(part);
@@ -196,6 +200,8 @@ fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<
             parts.push(part);
         }
     }
+    let count: usize = parts.iter().map(SlotSet::count).sum();
+    assert_eq!(count, slots.count(), "every slot is in exactly one part");
     parts
 }
 

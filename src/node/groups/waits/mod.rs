@@ -110,6 +110,10 @@ impl WaitQueues {
         self.waiters.borrow().is_empty()
     }
 
+    fn contains(&self, id: WaiterId) -> bool {
+        self.waiters.borrow().contains_key(&id)
+    }
+
     fn add(&self, waiter: &Rc<Waiter>, parts: &[WaitPart]) {
         self.waiters.borrow_mut().insert(waiter.id, waiter.clone());
         let mut by_key = self.queues.borrow_mut();

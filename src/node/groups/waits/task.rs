@@ -26,6 +26,7 @@ use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, GroupOutput};
 use crate::rt::{self, net};
 use crate::shard::{RemoteWait, UnblockReason};
+use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::RemoteWaits;
 use super::{Action, QueueKind, Waiter};
@@ -35,8 +36,8 @@ const STOP_POLL_MS: u64 = 1000;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(REMOTE_WAIT_RETRY_MS);
 
-/// `Err` ends the wait with that reply.
-type Progress<T = ()> = Result<T, ForwardedCommandReply>;
+/// `Break` ends the wait with that reply.
+type Progress<T = ()> = ControlFlow<ForwardedCommandReply, T>;
 
 struct Task {
     waits: Rc<RemoteWaits>,
@@ -147,8 +148,8 @@ fn is_outage(reply: &ForwardedCommandReply) -> bool {
 impl Task {
     async fn run(mut self) {
         let reply = match self.wait_cancellably().await {
-            Ok(reason) => self.unserved_reply(&reason),
-            Err(reply) => reply,
+            Continue(reason) => self.unserved_reply(&reason),
+            Break(reply) => reply,
         };
         let (waits, caller) = (self.waits, self.waiter.request.caller);
         waits.wait_queues.remove(&self.waiter, &self.parts);
@@ -200,10 +201,12 @@ impl Task {
                 waiter.report_blocked(&self.waits.output);
             }
             match waiter.unblock_reason.take() {
-                Some(reason) => return Ok(reason),
-                None if is_checked && now_ms >= deadline_ms => return Ok(UnblockReason::TimedOut),
+                Some(reason) => return Continue(reason),
+                None if is_checked && now_ms >= deadline_ms => {
+                    return Continue(UnblockReason::TimedOut);
+                }
                 None if self.waits.node.has_stopped() => {
-                    return Ok(UnblockReason::Failed(Unavailable::Stopping.into()));
+                    return Continue(UnblockReason::Failed(Unavailable::Stopping.into()));
                 }
                 None => {}
             }
@@ -305,9 +308,9 @@ impl Task {
         let probe =
             net::with_timeout(Duration::from_millis(timeout_ms.min(STOP_POLL_MS)), event).await;
         self.waiter.is_idle.set(false);
-        probe
-            .flatten()
-            .map_or(Ok(()), |(part, reply)| self.on_probe_reply(part, reply))
+        probe.flatten().map_or(Continue(()), |(part, reply)| {
+            self.on_probe_reply(part, reply)
+        })
     }
 
     fn start_probe(&mut self, index: usize, delay: Duration) {
@@ -352,9 +355,9 @@ impl Task {
             ),
             Some(_) => self.on_part_empty(part),
             None if is_outage(&reply) || reply.is_uncertain() => self.skip(part, reply)?,
-            None => return Err(reply),
+            None => return Break(reply),
         }
-        Ok(())
+        Continue(())
     }
 
     fn on_part_empty(&mut self, part: usize) {
@@ -368,13 +371,13 @@ impl Task {
         rt::sim::count_interrupted_wait();
         if self.unchecked_parts.remove(&part) {
             if self.needs_all_parts() {
-                return Err(error);
+                return Break(error);
             }
             self.outage = Some(error);
             self.skipped_parts.insert(part);
         }
         self.start_probe(part, RETRY_INTERVAL);
-        Ok(())
+        Continue(())
     }
 
     fn send_attempt(&self, part: usize) -> impl Future<Output = ForwardedCommandReply> + use<> {
@@ -401,7 +404,14 @@ impl Task {
 
     /// Runs `parts` concurrently. The wait continues if they find nothing.
     async fn attempt(&mut self, parts: &[usize]) -> Progress {
-        debug_assert!(parts.len() == 1 || self.is_stream_read());
+        assert!(
+            parts.len() == 1 || self.is_stream_read(),
+            "a pop has one attempt in flight"
+        );
+        assert!(
+            self.waits.wait_queues.contains(self.waiter.id),
+            "a waiter is queued before its first attempt"
+        );
         let replies = join_all(parts.iter().map(|part| self.send_attempt(*part))).await;
         let (caller, mut found, mut failure) = (self.waiter.request.caller, Vec::new(), None);
         for (part, reply) in parts.iter().zip(replies) {
@@ -412,10 +422,10 @@ impl Task {
                     .output
                     .push_output(GroupOutput::PopAbandoned(caller, *id));
             } else if is_uncertain && self.spec.writes() {
-                return Err(reply);
+                return Break(reply);
             }
             if is_uncertain || is_outage(&reply) {
-                failure = failure.or(self.skip(*part, reply).err());
+                failure = failure.or(self.skip(*part, reply).break_value());
             } else if reply.result.is_err() || reply.bytes().starts_with(b"-") {
                 failure.get_or_insert(reply);
             } else if is_null_reply(reply.bytes()) {
@@ -427,12 +437,12 @@ impl Task {
         }
         let reply = match (&found[..], failure) {
             // Entries that a consumer group has delivered must reach the client, whatever became of the other streams.
-            (_, Some(error)) if found.is_empty() || !self.spec.writes() => return Err(error),
-            ([], _) => return Ok(()),
+            (_, Some(error)) if found.is_empty() || !self.spec.writes() => return Break(error),
+            ([], _) => return Continue(()),
             ([reply], _) => reply.clone(),
             (replies, _) => join_stream_replies(replies, caller.protocol).into(),
         };
-        Err(ForwardedCommandReply::new(caller, reply))
+        Break(ForwardedCommandReply::new(caller, reply))
     }
 
     fn unserved_reply(&mut self, reason: &UnblockReason) -> ForwardedCommandReply {
