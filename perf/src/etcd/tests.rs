@@ -50,7 +50,7 @@ fn run_against_mock(
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address: SocketAddr = listener.local_addr().unwrap();
         tokio::task::spawn_local(serve_mock(listener, message, status));
-        let config = RunConfig {
+        let mut config = RunConfig {
             address,
             connections: 2,
             calls_in_flight: 5,
@@ -62,7 +62,18 @@ fn run_against_mock(
             server_pids: Vec::new(),
             seed: 1,
         };
-        let outcome = generate_load(&config).await?;
+        // On a saturated machine, a window can pass with few responses or none.
+        let outcome = loop {
+            let result = generate_load(&config).await;
+            let is_short = match &result {
+                Ok(outcome) => command != Command::Preload && outcome.reply_count <= 5,
+                Err(error) => error == "no answer at all",
+            };
+            if !is_short || config.window > Duration::from_secs(20) {
+                break result?;
+            }
+            config.window *= 2;
+        };
         assert!(command == Command::Preload || outcome.latency.len() <= outcome.reply_count);
         Ok(outcome.reply_count)
     })

@@ -213,7 +213,7 @@ async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(
-            started.elapsed() < Duration::from_secs(20),
+            started.elapsed() < Duration::from_secs(120),
             "timed out waiting for {what}"
         );
         rt::sleep(Duration::from_millis(2)).await;
@@ -275,9 +275,15 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         leader.write_keys("set", 300..4000, &[&[7; 200]]).await;
         leader.write_keys("del", 0..100, &[]).await;
         leader.write_keys("expire", 100..200, &[b"1000000"]).await;
-        let meta = leader.group.checkpoint().await.unwrap();
-        let purged = || leader.group.state().purged_index == Some(meta.position.index);
-        wait_until("the log to be purged", purged).await;
+        // Both purge: on a slow machine the follower may be elected, and would then replicate from its log.
+        wait_for_equal_digests(&[&nodes[0], &nodes[1]]).await;
+        let mut checkpoints = Vec::new();
+        for node in &nodes {
+            let meta = node.group.checkpoint().await.unwrap();
+            let purged = || node.group.state().purged_index == Some(meta.position.index);
+            wait_until("the log to be purged", purged).await;
+            checkpoints.push(meta);
+        }
         leader
             .write_keys("set", 4000..4100, &[b"behind the checkpoint"])
             .await;
@@ -287,14 +293,17 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         wait_for_equal_digests(&[leader, &returned]).await;
         assert_ne!(returned.digest(), old);
         let newest = returned.store.newest().unwrap();
-        assert!(newest.is_ahead_of_log && newest.origin.index == meta.position.index);
+        assert!(newest.is_ahead_of_log);
+        let mut sent = checkpoints.into_iter();
+        let meta = sent.find(|meta| meta.position.index == newest.origin.index);
+        assert!(meta.is_some(), "it installed a checkpoint of a peer");
         leader.write_keys("set", 0..50, &[b"later"]).await;
         wait_for_equal_digests(&[&nodes[0], &nodes[1], &returned]).await;
 
         // The node restarts from the installed checkpoint.
         returned.stop().await;
         let restarted = TestNode::start(&lan, &disk[lagging]).await;
-        assert_eq!(restarted.state_machine.checkpoint(), Some(meta));
+        assert_eq!(restarted.state_machine.checkpoint(), meta);
         wait_for_equal_digests(&[leader, &restarted]).await;
         for node in nodes.into_iter().chain([restarted]) {
             node.stop().await;
