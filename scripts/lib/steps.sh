@@ -47,6 +47,11 @@ run() {
     [ "$status" != 124 ] || echo "$name: timed out after $seconds s" | tee -a "$output" >>"$steps_dir/panics"
     echo "--- $name: $wall s, status $status" >>"$output"
     flock "$steps_dir" cat "$output"
+    # The summaries of cargo, which repeats the warnings of an earlier build, and of the compiler.
+    if grep -qE '^warning: (`.+` .*generated [0-9]+ warnings?|[0-9]+ warnings? emitted)' "$output"; then
+        count 0 1 "$name: compiler or clippy warnings"
+        printf '%s\t\n' "$name" >>"$steps_dir/failed"
+    fi
     return "$status"
 }
 

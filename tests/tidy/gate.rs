@@ -50,6 +50,18 @@ fn the_summary_says_why_a_test_failed() {
 }
 
 #[test]
+fn a_warning_fails_the_run_but_not_the_steps_that_need_the_build() {
+    for warning in [
+        "warning: `quorate` (lib test) generated 1 warning",
+        "warning: 2 warnings emitted",
+    ] {
+        let steps = format!("prerequisite build 60 echo '{warning}' && step next 60 true");
+        let summary = "failed: build: compiler or clippy warnings\n2 passed, 1 failed, 0 skipped\n";
+        assert_eq!(run_steps("", &steps), (false, summary.into()));
+    }
+}
+
+#[test]
 fn a_test_step_that_runs_no_tests_fails() {
     for command in [
         "true",
