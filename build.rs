@@ -26,30 +26,25 @@ fn main() {
     println!("cargo:rustc-env=QUORATE_BUILD_COMMIT={commit:.8}");
 }
 
-/// The hash of the checked-out Git commit. Only release builds record it, because each new commit would recompile the
-/// crate.
+/// The hash of the Git commit that is checked out when the code is compiled. Only release builds record it.
+///
+/// Cargo recompiles the crate whenever this script runs. So the script watches the code instead of Git's files, and a
+/// commit that leaves the code alone recompiles nothing.
 fn git_commit() -> Option<String> {
     // Require `.git` here: if the sources are vendored in another project, Git would report that project's commit.
     if env::var("PROFILE").ok()? != "release" || !Path::new(".git").exists() {
         return None;
     }
-    let rev_parse = |args: &[&str]| {
-        let output = Command::new("git")
-            .arg("rev-parse")
-            .args(args)
-            .output()
-            .ok()?;
-        let text = String::from_utf8(output.stdout).ok()?;
-        output.status.success().then(|| text.trim().to_string())
-    };
-    for name in ["HEAD", "logs/HEAD", "refs/heads"] {
-        let path = rev_parse(&["--git-path", name])?;
+    for path in ["src", "crates", "Cargo.toml", "Cargo.lock"] {
         // Cargo treats a missing path as changed on every build.
-        if Path::new(&path).exists() {
+        if Path::new(path).exists() {
             println!("cargo:rerun-if-changed={path}");
         }
     }
-    rev_parse(&["HEAD"])
+    let mut git = Command::new("git");
+    let output = git.args(["rev-parse", "HEAD"]).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_string())
 }
 
 /// Builds mimalloc with additional size classes of 24, 40 and 56 bytes. Most key allocations fit these classes, and
