@@ -53,6 +53,8 @@ fn git_commit() -> Option<String> {
 fn build_mimalloc() {
     println!("cargo:rerun-if-changed=src/bin/quorate/mimalloc.c");
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
+    // The package has both major versions, and names the older one if any crate in the build enables its feature `v2`.
+    let include = Path::new(&include).join("../../v3/include");
     cc::Build::new()
         .include(&include)
         .file("src/bin/quorate/mimalloc.c")
