@@ -5,9 +5,8 @@
 //! returned as a reply.
 
 use std::borrow::Cow;
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 /// Explains why a voter withholds its vote, and what the operator can do. Error replies, the server log and the tools
 /// all use this text.

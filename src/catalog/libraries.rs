@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::catalog::Feature;
 use crate::data::value::ByteReader;
 
-use super::{Catalog, CatalogChange, Row, Table, version};
+use super::{Catalog, CatalogChange, Row, Table};
 
 /// A function library, borrowed from its catalog row.
 #[derive(Debug, Clone, PartialEq, Eq)]

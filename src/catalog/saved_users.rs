@@ -10,15 +10,14 @@
 //! Numbers are little-endian. The Raft log and checkpoints hold the same information, so a node can start without the
 //! file.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use crate::catalog::Feature;
 use crate::storage::log::directory;
 
 use super::directory::stored_version;
-use super::{Catalog, CatalogChange, Row, Table, version};
+use super::{Catalog, CatalogChange, Row, Table};
 
 const FILE_NAME: &str = "users";
 const FORMAT_VERSION: u8 = 1;

@@ -1,7 +1,6 @@
 //! A client's request, and its encoding for the log or for another core.
 
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, version};
+use crate::catalog::{Catalog, Feature};
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Renames, Spec, by_id, custom, may_run_scripts, mutation};
 use crate::net::resp::{Args, Error, Failure, Reply};

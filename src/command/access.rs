@@ -4,7 +4,6 @@
 //! exceptions. `COMMAND` and the ACL checks use these flags.
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::data::acl::Permission;
 use crate::net::resp::Args;
 

@@ -6,8 +6,7 @@ mod rng;
 
 use std::sync::Arc;
 
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, CatalogChange};
+use crate::catalog::{Catalog, CatalogChange, Feature};
 use crate::data::acl::User;
 use crate::data::keyspace::{
     ChangeSink, EntryMut, EntryRef, PREFETCH_BATCH_LEN, StringMut, ValueMut, WriteHandle,

@@ -22,8 +22,7 @@ use super::mutation;
 use super::once::ONCE_ID;
 use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
-use super::table::SCRIPT_CALL_IDS;
-use super::table::{self, FAMILIES};
+use super::table::{self, FAMILIES, SCRIPT_CALL_IDS};
 
 /// Ids of the placeholders that carry a custom write and a custom read in the log.
 const WRITE_PLACEHOLDER_ID: u16 = 760;

@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 
 use super::spec::Spec;
 

@@ -10,8 +10,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::key_version::Version;
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, UndeclaredKeys, version};
+use crate::catalog::{Catalog, Feature, UndeclaredKeys};
 use crate::command::lua::{self, Input};
 use crate::net::resp::{Args, Error, Protocol, parse_int};
 

@@ -2,7 +2,6 @@
 
 use crate::base::limits::EXPIRY_MS_MAX;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::net::resp::{Error, parse_int};
 
 use super::context::Context;

@@ -1,7 +1,6 @@
 //! Parses the floats in commands and values, which may be hexadecimal from cluster version 3 on.
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::data::value::LongDouble;
 use crate::net::resp::{Error, HexFloat, parse_double};
 

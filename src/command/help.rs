@@ -3,8 +3,7 @@
 
 use std::sync::LazyLock;
 
-use crate::catalog::Feature;
-use crate::catalog::version;
+use crate::catalog::{Feature, version};
 use crate::net::resp::Reply;
 
 use super::docs::Docs;

@@ -4,8 +4,7 @@
 //! specifications.
 
 use crate::base::glob;
-use crate::catalog::Feature;
-use crate::catalog::version;
+use crate::catalog::{Feature, version};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;

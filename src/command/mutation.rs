@@ -23,7 +23,6 @@
 use std::borrow::Cow;
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::net::resp::{Args, OwnedArgs, Span};
 
 /// The slot value of a command with keys in several slots, or with no key.

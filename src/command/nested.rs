@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::data::keyspace::LoanKey;
 use crate::data::value::{DIGEST_BYTES, Digest};
 use crate::net::resp::{Args, Reply};

@@ -24,8 +24,9 @@ use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
 use crate::data::keyspace::UnconfirmedPops;
 use crate::data::value::chunk::{CancelledPop, PopInfo, PopRecord, PopSource};
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, Token, encode, parse_int};
+use crate::net::resp::{
+    Args, Error, Failure, OwnedArgs, Protocol, Reply, Token, encode, parse_int,
+};
 
 use super::context::Context;
 use super::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};

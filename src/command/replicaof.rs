@@ -17,12 +17,10 @@
 //! TTL.
 
 use crate::base::limits::DATABASES;
-use crate::catalog::Feature;
-use crate::catalog::{CatalogChange, DroppedWrites, SourcePhase, SourcePosition, version};
+use crate::catalog::{CatalogChange, DroppedWrites, Feature, SourcePhase, SourcePosition, version};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
-use super::context::Context;
-use super::context::Renames;
+use super::context::{Context, Renames};
 use super::eventual::is_db_independent;
 use super::families::connection::{HELP_FLAGS, session_command_spec};
 use super::mutation;

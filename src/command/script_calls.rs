@@ -6,8 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use crate::base::limits::DATABASES;
 use crate::base::metrics::count_error_reply;
 use crate::base::slot::{Placement, slot_of};
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, UndeclaredKeys, version};
+use crate::catalog::{Catalog, Feature, UndeclaredKeys};
 use crate::command::lua::Server;
 use crate::data::acl::{Permission, User};
 use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, parse_int};
@@ -320,7 +319,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
 
     /// Resolves a script's command among those available at the current cluster version.
     fn resolve_command(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
-        let is_known = |spec: &Spec| self.context.version_at_least(spec.version);
+        let is_known = |spec: &Spec| self.context.catalog.version() >= spec.version;
         let renames = self.context.renames;
         match resolve_with(args, |name| renames.find(name)) {
             Ok(spec) if is_known(spec) => Ok(spec),

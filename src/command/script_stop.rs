@@ -11,8 +11,7 @@
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::base::limits::SCRIPT_PROVISIONAL_WORK;
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, version};
+use crate::catalog::{Catalog, Feature};
 use crate::net::resp::{Args, Error};
 
 use super::context::{Context, ScriptMode};

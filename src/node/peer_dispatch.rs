@@ -104,65 +104,53 @@ impl PeerDispatcher {
             }
             PeerCall::EventualConsistencySync => rpc.eventual.clone().serve(from, body()),
 
-            PeerCall::GroupReports => self.dispatch_group_call(&request, |groups, body| {
-                ready(groups.gossip.clone().serve_gossip(&request, &body))
-            }),
-            PeerCall::RunForwardedCommands => self.dispatch_group_call(&request, |groups, body| {
-                groups.server.clone().serve_forwarded_commands(&body, None)
-            }),
-            PeerCall::RunForwardedCommandsWithId => {
-                self.dispatch_group_call(&request, |groups, body| {
-                    rpc.with_call_id(body, |rest, id| {
-                        groups.server.clone().serve_forwarded_commands(&rest, id)
-                    })
-                })
-            }
-            PeerCall::WaitForForwardedWriteAcks => self
-                .dispatch_group_call(&request, |groups, body| {
-                    Box::pin(groups.server.clone().serve_replica_acks(body))
-                }),
-            PeerCall::CatalogDifference => self.dispatch_group_call(&request, |groups, body| {
-                ready(groups.mirror.serve_catalog_difference(&body))
-            }),
-            PeerCall::UpdateSharedCatalog => self.dispatch_group_call(&request, |groups, body| {
-                Box::pin(groups.mirror.clone().serve_mirror_catalog(body))
-            }),
-            PeerCall::SplitObjections => self.dispatch_group_call(&request, |groups, _| {
-                ready(groups.splits.serve_split_objections())
-            }),
-            PeerCall::SlotsIfNoUnownedKeys => self.dispatch_group_call(&request, |groups, _| {
-                ready(groups.unowned.serve_slots_if_no_unowned_keys())
-            }),
-            PeerCall::DecideSplit => self.dispatch_group_call(&request, |groups, body| {
-                Box::pin(groups.splits.clone().serve_split_decision(body))
-            }),
-            PeerCall::SharedCatalog => self.dispatch_group_call(&request, |groups, _| {
-                ready(groups.mirror.serve_shared_catalog())
-            }),
-            PeerCall::MoveSlots => self.dispatch_group_call(&request, |groups, body| {
-                groups.moves.clone().serve_move_call(body)
-            }),
-            PeerCall::PollKeyEvents => self.dispatch_group_call(&request, |groups, body| {
-                groups.event_source.clone().serve_event_poll(body)
-            }),
-            PeerCall::GroupReserved => {
-                self.dispatch_group_call(&request, |_, _| ready(unsupported()))
-            }
+            PeerCall::GroupReports
+            | PeerCall::RunForwardedCommands
+            | PeerCall::RunForwardedCommandsWithId
+            | PeerCall::WaitForForwardedWriteAcks
+            | PeerCall::CatalogDifference
+            | PeerCall::UpdateSharedCatalog
+            | PeerCall::SplitObjections
+            | PeerCall::SlotsIfNoUnownedKeys
+            | PeerCall::DecideSplit
+            | PeerCall::SharedCatalog
+            | PeerCall::MoveSlots
+            | PeerCall::PollKeyEvents
+            | PeerCall::GroupReserved => self.dispatch_group_call(call, &request),
         }
     }
 
-    /// Checks the header of an RPC between Raft groups, and passes the body to `handler`.
-    fn dispatch_group_call(
-        &self,
-        request: &Bytes,
-        handler: impl FnOnce(Rc<Groups>, Bytes) -> Response,
-    ) -> Response {
+    /// Checks the header of an RPC between Raft groups, and passes the body to its handler.
+    fn dispatch_group_call(&self, call: PeerCall, request: &Bytes) -> Response {
         let Some(groups) = self.groups.get().and_then(Weak::upgrade) else {
             return ready(unsupported());
         };
-        match groups.check_cluster_id(request) {
-            Ok(body) => handler(groups, body),
-            Err(response) => ready(response),
+        let body = match groups.check_cluster_id(request) {
+            Ok(body) => body,
+            Err(response) => return ready(response),
+        };
+        let server = groups.server.clone();
+        match call {
+            PeerCall::GroupReports => ready(groups.gossip.clone().serve_gossip(request, &body)),
+            PeerCall::RunForwardedCommands => server.serve_forwarded_commands(&body, None),
+            PeerCall::RunForwardedCommandsWithId => {
+                let rpc = &self.cluster.rpc;
+                rpc.with_call_id(body, |rest, id| server.serve_forwarded_commands(&rest, id))
+            }
+            PeerCall::WaitForForwardedWriteAcks => Box::pin(server.serve_replica_acks(body)),
+            PeerCall::CatalogDifference => ready(groups.mirror.serve_catalog_difference(&body)),
+            PeerCall::UpdateSharedCatalog => {
+                Box::pin(groups.mirror.clone().serve_mirror_catalog(body))
+            }
+            PeerCall::SplitObjections => ready(groups.splits.serve_split_objections()),
+            PeerCall::SlotsIfNoUnownedKeys => {
+                ready(groups.unowned.serve_slots_if_no_unowned_keys())
+            }
+            PeerCall::DecideSplit => Box::pin(groups.splits.clone().serve_split_decision(body)),
+            PeerCall::SharedCatalog => ready(groups.mirror.serve_shared_catalog()),
+            PeerCall::MoveSlots => groups.moves.clone().serve_move_call(body),
+            PeerCall::PollKeyEvents => groups.event_source.clone().serve_event_poll(body),
+            _ => ready(unsupported()),
         }
     }
 }

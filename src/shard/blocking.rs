@@ -13,8 +13,7 @@ use crate::base::metrics::Timing;
 use crate::command::{Context, Group, Rng, Route, mutation, read_only_error};
 use crate::data::keyspace::Keyspace;
 use crate::data::value::Stream;
-use crate::net::resp::encode_unavailable;
-use crate::net::resp::{Args, Reply, encode_error};
+use crate::net::resp::{Args, Reply, encode_error, encode_unavailable};
 
 use super::delivery::{Caller, CommandId, REMOTE_ORIGIN_CORE, WaiterId};
 use super::execute::{Command, ExecResources, Host, finish_command};

@@ -42,6 +42,13 @@ pub struct InFlight {
     pub oldest_seq: u32,
 }
 
+impl InFlight {
+    #[inline]
+    pub fn total(self) -> u32 {
+        self.ordered + self.remote
+    }
+}
+
 /// What a connection's next request depends on.
 #[derive(Debug, Default)]
 pub struct ConnectionOrder {
@@ -65,7 +72,7 @@ impl ConnectionOrder {
         slot_change_count: u32,
         in_flight: InFlight,
     ) -> bool {
-        if self.slot_change_count != slot_change_count && in_flight.ordered + in_flight.remote > 0 {
+        if self.slot_change_count != slot_change_count && in_flight.total() > 0 {
             return false;
         }
         self.slot_change_count = slot_change_count;
@@ -104,8 +111,7 @@ impl ConnectionOrder {
     /// pipeline, so that nothing has run ahead of it; `end_seq` follows the last request that is not being sent again. A
     /// command for a coordinator must not run ahead of an earlier one either.
     pub fn may_requeue(seq: u32, target: Placement, end_seq: u32, in_flight: InFlight) -> bool {
-        seq.wrapping_add(1) == end_seq
-            && (!target.needs_coordinator() || in_flight.ordered + in_flight.remote == 1)
+        seq.wrapping_add(1) == end_seq && (!target.needs_coordinator() || in_flight.total() == 1)
     }
 
     /// Holds new requests back until those in flight have their replies, even if this core has not seen the pause.

@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::data::keyspace::{DigestRequest, KeyDigest};
 use crate::data::value::SampleRound;
 

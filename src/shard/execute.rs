@@ -7,20 +7,18 @@ use bytes::Bytes;
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
 use crate::catalog::Catalog;
-use crate::command::ERROR_REPLY_ID;
 use crate::command::mutation::Trailer;
-use crate::command::pops;
 use crate::command::wait_parts::ReadyKey;
 use crate::command::{
-    CATALOG_CHANGE_ID, ChangeOrigin, Context, Dataset, Fanout, Listener, LongScript,
-    PermissionDenial, Renames, Rng, ScriptMode, Spec, Visibility, mutation, run, user_or_deny_all,
+    CATALOG_CHANGE_ID, ChangeOrigin, Context, Dataset, ERROR_REPLY_ID, Fanout, Listener,
+    LongScript, PermissionDenial, Renames, Rng, ScriptMode, Spec, Visibility, mutation, pops, run,
+    user_or_deny_all,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{Change, ChangeSink, EventSet, KeyDigest, Keyspace, ScanOrderRange};
 use crate::data::value::Digest;
 use crate::data::value::chunk::PopInfo;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, encode, encode_bulk};
+use crate::net::resp::{Args, CommandCost, Error, Failure, Protocol, Reply, encode, encode_bulk};
 
 use super::delivery::{BatchOrigin, Caller, DeliveredBatch, Delivery, WaiterId};
 use super::loan::{LoanId, ShardMessage};

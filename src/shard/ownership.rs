@@ -7,15 +7,14 @@
 
 use std::sync::Arc;
 
-use super::connection_order::Handback;
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
-use crate::catalog::Catalog;
 use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY, key_slots, waits_for_lock};
 use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{Spec, mutation, placement, placement_error, placement_in_scope};
 use crate::net::resp::{Span, encode_error};
 
+use super::connection_order::Handback;
 use super::delivery::{BatchOrigin, Caller, INTERNAL_CLIENT, OnLock, REMOTE_ORIGIN_CORE};
 use super::execute::{Command, Host};
 use super::waiting::{UnblockReason, Waiter};

@@ -15,7 +15,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ]),
     ("base::", &[
         "address build_info clock compat disk duration error escape glob key_version layout limits shrink slot sync",
-        "slot_set tombstones",
+        "payload retry slot_set tombstones",
         "config legacy merge metrics slot_owners",
     ]),
     ("net::", &["http_client resp", "tls", "discovery resp_client"]),

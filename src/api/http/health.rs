@@ -7,8 +7,7 @@ use hyper::StatusCode;
 
 use crate::api::http::limits::HTTP_PROBE_TIMEOUT_MS;
 use crate::base::config::Consistency;
-use crate::base::error::DIVERGED_MESSAGE;
-use crate::base::error::ErrorCode;
+use crate::base::error::{DIVERGED_MESSAGE, ErrorCode};
 use crate::raft::Role;
 
 use super::query::Query;

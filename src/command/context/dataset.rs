@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::spec::Spec;
 use crate::data::keyspace::{
     Database, EntryRef, Keyspace, LoanKey, ScanOrderRange, ScanPage, UnconfirmedPops,

@@ -2,7 +2,6 @@
 
 use crate::base::glob;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Group;
 use crate::net::resp::{Args, Error, Reply, parse_int};

@@ -15,8 +15,7 @@ use crate::catalog::{Catalog, CatalogChange};
 use crate::client::DirectCommands;
 use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, Error};
+use crate::net::resp::{Args, Error, Failure};
 use crate::rt::mesh::Outbox;
 use crate::shard::Shard;
 

@@ -4,8 +4,7 @@
 //! The request stays in its connection's input buffer until the other cores and nodes have answered, so the counts
 //! cover every subscription that was confirmed before the client sent the request.
 
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, version};
+use crate::catalog::{Catalog, Feature};
 use crate::client::{Client, PendingSubscriberCounts};
 use crate::command::session::Transaction;
 use crate::command::{Group, Spec, by_id, decode_queued_command, mutation, subscriber_counts};

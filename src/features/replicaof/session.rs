@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use crate::base::clock;
-use crate::catalog::Feature;
-use crate::catalog::{Source, SourcePhase, SourcePosition, version};
+use crate::catalog::{Feature, Source, SourcePhase, SourcePosition};
 use crate::net::resp_client::{Info, Reply, RespClient, await_rdb_header};
 
 use super::batch::Batch;

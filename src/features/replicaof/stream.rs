@@ -9,11 +9,9 @@ use crate::base::clock;
 use crate::base::limits::{
     DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
 };
-use crate::catalog::Feature;
-use crate::catalog::{DroppedWrites, Source, SourcePosition, version};
+use crate::catalog::{DroppedWrites, Feature, Source, SourcePosition};
 use crate::command::is_db_independent;
-use crate::net::resp::encode_command;
-use crate::net::resp::parse_int;
+use crate::net::resp::{encode_command, parse_int};
 use crate::net::resp_client::RespClient;
 
 use super::batch::Batch;

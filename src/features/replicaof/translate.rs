@@ -5,8 +5,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::base::limits::{ARGS_MAX_VERSION_1, DATABASES};
-use crate::catalog::Feature;
-use crate::catalog::version;
+use crate::catalog::{Feature, version};
 use crate::command::{Flags, Route, Spec, mutation, table};
 use crate::data::value::{Value, ValueRef};
 use crate::net::resp::parse_int;

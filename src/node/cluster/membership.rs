@@ -22,12 +22,10 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
-use crate::base::error::ErrorCode;
-use crate::base::error::{Fatal, Unavailable};
+use crate::base::error::{ErrorCode, Fatal, Unavailable};
 use crate::catalog::Catalog;
 use crate::net::discovery::PeerDiscovery;
-use crate::net::resp::Error;
-use crate::net::resp::Failure;
+use crate::net::resp::{Error, Failure};
 use crate::net::tls::{is_certificate_valid_for, load_certificates};
 use crate::raft::{
     CallError, Member, MemberState, MembershipChangeError, PeerCall, PeerHandler, Role,

@@ -13,7 +13,6 @@ use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::payload::Payload;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::node::order::read_index::ReadIndex;
 use crate::node::order::renewals::SlotFilter;
 use crate::node::raft_status::RaftRole;

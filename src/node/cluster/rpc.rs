@@ -45,7 +45,6 @@ use crate::base::clock;
 use crate::base::limits::SCRIPT_KILL_TIMEOUT_MS;
 use crate::base::payload::Payload;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::lua;
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
@@ -60,6 +59,7 @@ use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_
 use crate::node::order::sequencer::Sequencer;
 use crate::node::script_watch::{KillOutcome, ScriptWatch};
 use crate::raft::response::{ERROR, OK, unsupported};
+
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
 use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, net};

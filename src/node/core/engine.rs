@@ -5,15 +5,11 @@
 //! set of committed writes, and of reads that must run in log order with them, that the Raft core hands to the shards.
 //! An *iteration* is one pass of the event loop.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use crossbeam::channel::Sender;
 
-use super::checkpoint::CheckpointWork;
-use super::overdue::OverdueRequests;
-use super::settle_pops::PopSettler;
 use crate::base::clock;
 use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
 use crate::base::error::{ErrorCode, REMOVED_MESSAGE};
@@ -42,14 +38,17 @@ use crate::shard::{OnLock, PlanOptions, Router, Shard};
 
 use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;
+use super::checkpoint::CheckpointWork;
 use super::event::Event;
 use super::eventual_host::EventualHost;
 use super::expiry::ActiveExpiry;
 use super::message::Message;
 use super::outbox::Outboxes;
+use super::overdue::OverdueRequests;
 use super::pop_tracker::Verdict;
 use super::scatter_gather::ScatterGather;
 use super::sentinel_clients::SentinelClients;
+use super::settle_pops::PopSettler;
 use super::shared::SharedState;
 use super::user_source::UserSource;
 use super::writes::WriteBatcher;

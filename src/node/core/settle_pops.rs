@@ -1,8 +1,5 @@
 //! Adds this core's verdicts on pops (`pop_tracker/`) to its writes.
 
-use super::pop_tracker::Settlements;
-use super::routing_state::RoutingState;
-use super::writes::WriteBatcher;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::limits::{
@@ -12,8 +9,9 @@ use crate::base::slot::{Placement, SLOTS};
 use crate::catalog::Catalog;
 use crate::shard::ForwardedCommand;
 
-use super::engine::Engine;
-use super::pop_tracker::{SettlementWrite, Verdict};
+use super::pop_tracker::{SettlementWrite, Settlements, Verdict};
+use super::routing_state::RoutingState;
+use super::writes::WriteBatcher;
 
 /// The parts of a core's state that settling pops needs.
 pub(in crate::node) struct PopSettler<'e> {

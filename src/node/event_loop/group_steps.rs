@@ -5,20 +5,16 @@
 use std::collections::BTreeMap;
 
 use crate::base::slot::Placement;
-use crate::client::Clients;
-use crate::client::WaitHandle;
+use crate::client::{Clients, WaitHandle};
 use crate::command::{decode_queued_command, placement_in_scope};
 use crate::features::tracking::ClientRef;
 use crate::node::core::engine::Engine;
-use crate::node::core::message::Message;
-use crate::node::core::message::ScopeMessage;
+use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::scatter_gather::CoreResponse;
-use crate::node::groups::GroupOutput;
-use crate::node::groups::events::EventKind;
-use crate::node::groups::events::KeyEvent;
-use crate::node::groups::{ForwardedCommandReply, no_peer_port};
+use crate::node::groups::events::{EventKind, KeyEvent};
+use crate::node::groups::{ForwardedCommandReply, GroupOutput, no_peer_port};
 use crate::shard::connection_order::ConnectionOrder;
-use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, OnLock, Shard};
+use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, Shard};
 
 impl Engine {
     /// Submits the iteration's commands for other groups to the Raft core.
@@ -405,7 +401,7 @@ impl Engine {
         for wait in std::mem::take(&mut self.outbox.routing.handed_back_waits) {
             match clients.client(wait.caller.client) {
                 Some(client) if !client.blocking.is_cancelling(wait.caller.seq) => {
-                    if client.has_one_request_in_flight() {
+                    if client.in_flight().total() == 1 {
                         client.blocking.start(wait.caller.seq, 0);
                         // The user may have changed while no shard had the waiter.
                         self.deferred

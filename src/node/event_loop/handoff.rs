@@ -17,8 +17,9 @@ use crate::command::session::Session;
 use crate::node::cluster::referral::HandoffTargets;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
-use crate::node::request::maintenance::can_hand_off;
-use crate::node::request::maintenance::{Destination, choose_destination, push_moving};
+use crate::node::request::maintenance::{
+    Destination, can_hand_off, choose_destination, push_moving,
+};
 use crate::rt::Parker;
 
 use super::frontend::Frontend;

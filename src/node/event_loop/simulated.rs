@@ -239,7 +239,7 @@ impl SimulatedNode {
     pub async fn change_membership(&self, change: &str) -> Result<(), String> {
         let cluster = self.cluster.clone().ok_or("no cluster")?;
         let changed = cluster.request_membership_change(change).await;
-        changed.map_err(|error| error.0.to_string())
+        changed.map_err(|error| error.to_string())
     }
 
     /// Tries [`SimulatedNode::change_membership`] once, without retries. Returns whether it succeeded.
@@ -258,7 +258,7 @@ impl SimulatedNode {
         let groups = self.groups.clone().ok_or("no cluster")?;
         let command = MoveCommand::parse(arguments).map_err(|error| error.0.to_string())?;
         let reply = groups.move_commands.clone().run_move_command(command).await;
-        reply.map(drop).map_err(|error| error.0.to_string())
+        reply.map(drop).map_err(|error| error.to_string())
     }
 
     /// The state of slot moves in the catalog of the node's first shard: the slots that the group owns, its outgoing

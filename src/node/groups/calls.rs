@@ -4,11 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 use futures::channel::oneshot;
 use futures::future::{LocalBoxFuture, join_all};
 
 use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS};
 use crate::base::payload::Payload;
 use crate::base::slot::Placement;
@@ -23,14 +25,9 @@ use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
 use crate::raft::response::unsupported;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
-use crate::shard::ForwardedCommand;
+use crate::shard::{Caller, ForwardedCommand};
 
-use crate::base::config::Durability;
-use crate::base::error::Unavailable;
-use crate::shard::Caller;
-
-use super::forwarder::Forwarder;
-use super::forwarder::{ForwardedCommandReply, GroupCall, PAUSED_QUEUE};
+use super::forwarder::{ForwardedCommandReply, Forwarder, GroupCall, PAUSED_QUEUE};
 use super::gossip::Gossip;
 use super::local_node::LocalNode;
 use super::parts::PendingParts;

@@ -5,6 +5,7 @@
 //! new group was aborted, or if it bootstrapped a new cluster at the addresses of a group that had lost its data. Its
 //! data directory is left unchanged.
 
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +16,6 @@ use crate::node::order::gate::AdmissionGate;
 use crate::raft::{epoch_of, group_of};
 use crate::rt;
 use crate::storage::log::meta::MetaStore;
-use std::cell::{Cell, OnceCell};
 
 use super::caller::GossipCaller;
 use super::local_node::LocalNode;

@@ -19,8 +19,6 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
-use super::fence::Fence;
-use super::moves::MoveStatus;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, GOSSIP_TIMEOUT_MS};
@@ -35,8 +33,9 @@ use crate::rt::{self, net};
 use crate::storage::log::meta::MetaStore;
 
 use super::caller::GossipCaller;
-use super::local_node::LocalNode;
-use super::local_node::ok_response;
+use super::fence::Fence;
+use super::local_node::{LocalNode, ok_response};
+use super::move_status::MoveStatus;
 use super::task_lock::TaskLock;
 
 /// The key under which the node's metadata store holds the group map.

@@ -4,8 +4,12 @@
 //! run, or [`LEADER_REQUEST_ID`]. A response is the length of the responder's group map (u32), that map, and a reply in
 //! RESP2. The map is empty in the response to a piece of the copy. An error that starts with `ERR` is final.
 
-use super::gossip::Gossip;
-use super::local_node::LocalNode;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use futures::future::{LocalBoxFuture, ready};
+
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, MOVE_CALL_TIMEOUT_MS, MOVE_COMMAND_TIMEOUT_MS};
 use crate::base::payload::Payload;
 use crate::base::retry::Deadline;
@@ -14,17 +18,15 @@ use crate::catalog::AttemptId;
 use crate::command::move_step::{MoveStep, next, words};
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID};
 use crate::command::mutation;
+use crate::net::resp;
 use crate::net::resp::owned::Reply;
-use crate::net::resp::{self};
 use crate::node::cluster::rpc;
 use crate::node::groups::move_error::{MoveError, MoveResult, temporary};
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
-use bytes::{Buf, BufMut, Bytes};
-use futures::future::{LocalBoxFuture, ready};
-use std::fmt::Display;
-use std::rc::Rc;
-use std::time::Duration;
+
+use super::gossip::Gossip;
+use super::local_node::LocalNode;
 
 /// The delay before a failed request is sent again.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,30 +1,31 @@
 //! The handle through which each protocol between groups reaches this node: it reads the catalog and the group map,
 //! proposes commands to the local group, and calls peers.
 
+use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::LocalBoxFuture;
+
 use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
+use crate::base::limits::GOSSIP_INTERVAL_MS;
 use crate::base::retry::Deadline;
 use crate::catalog::{Catalog, SplitAttempt};
 use crate::command::{by_id, mutation};
-use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
-use crate::net::resp::{Error, Failure};
+use crate::net::resp::{Error, Failure, Protocol};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::cluster::membership::{Cluster, Partitioner};
+use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::cluster::view::address_of;
 use crate::node::order::remote::{RemoteRequest, decode_replies, decode_reply};
 use crate::raft::{CallError, Group, MembershipChangeError, PeerCall, PeerHandler};
 use crate::rt::{self, net};
-use bytes::{BufMut, Bytes, BytesMut};
-use futures::future::LocalBoxFuture;
-use std::cell::{Cell, RefCell};
-use std::cell::{Ref, RefMut};
-use std::pin::pin;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::time::Duration;
 
 use super::usage::PartitioningStats;
 
@@ -313,4 +314,30 @@ pub fn invalid_request_error<T>(reason: impl Into<String>) -> Result<T, Membersh
 
 pub fn retryable_error<T>(reason: impl Into<String>) -> Result<T, MembershipChangeError> {
     Err(MembershipChangeError::Timeout(reason.into()))
+}
+
+/// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
+/// new group on those slots would supersede that owner, which would then drop its keys.
+pub async fn check_sole_slot_owner(node: &LocalNode) -> Result<(), MembershipChangeError> {
+    let conflict = || {
+        let (map, catalog) = (node.map(), node.catalog());
+        let slots = catalog.home_range();
+        let mut others = map
+            .groups_with_final_split()
+            .map(|one| one.group)
+            .filter(|id| *id != slots.start);
+        others.find_map(|id| match slots.contains(id) {
+            true => Some(format!("group {id} has the slots from {id} on")),
+            false => (catalog.generation() > 0 && !map.has_had_leader(id)).then(|| {
+                format!(
+                    "group {id} has not answered, and may know of a split that a forced recovery has lost: \
+                     bring it back or restore it first"
+                )
+            }),
+        })
+    };
+    // A newly started leader needs a round of gossip before it has reports of the other groups.
+    node.wait_until(GOSSIP_INTERVAL_MS, || conflict().is_none())
+        .await;
+    conflict().map_or(Ok(()), retryable_error)
 }

@@ -11,21 +11,19 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
-use super::gossip::Gossip;
-use super::local_node::CONDITION_POLL_INTERVAL;
-use super::local_node::LocalNode;
-use super::local_node::ok_response;
-use super::task_lock::TaskLock;
 use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::base::payload::Payload;
-use crate::catalog::Feature;
-use crate::catalog::{CatalogChange, version};
+use crate::catalog::{CatalogChange, Feature};
 use crate::command::group_split;
 use crate::command::handover::BUMP_REVISION_ID;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::raft::{PeerCall, response};
 use crate::rt::{self, net};
+
+use super::gossip::Gossip;
+use super::local_node::{CONDITION_POLL_INTERVAL, LocalNode, ok_response};
+use super::task_lock::TaskLock;
 
 pub struct CatalogMirror {
     node: Rc<LocalNode>,

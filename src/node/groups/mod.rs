@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `local_node`, `leader_calls` | what the protocols below share: this node's log, map and peers, and requests to leaders |
 //! | `splits` | `RAFT SPLIT`, its decision, and the cleanup after it |
-//! | `moves` | moves slots between groups, and retires a group without slots |
+//! | `moves`, `move_error`, `move_status` | moves slots between groups, and retires a group without slots |
 //! | `gossip`, `caller` | keep the *group map* (each group's slots, leader and members) current |
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
@@ -67,6 +67,7 @@ mod leader_calls;
 mod local_node;
 mod mirror;
 mod move_error;
+mod move_status;
 pub mod moves;
 #[cfg(test)]
 mod order_model_tests;
@@ -99,6 +100,7 @@ use crate::shard::ForwardedCommand;
 
 use caller::GossipCaller;
 use calls::Forwarding;
+
 pub use events::GroupOutput;
 use events::{EventListener, EventSource, Output};
 use fence::Fence;

@@ -330,12 +330,13 @@ impl Model {
 
     /// Logs the next step of a move. A locked slot is not paused.
     fn step_move(&mut self) {
+        let hands_over = self.random_below(12) == 0;
         self.moving_slot = match self.moving_slot {
             SlotState::Served if !self.locked_slots.contains(&MOVING_SLOT) => {
                 self.pause_count += 1;
                 SlotState::Paused
             }
-            SlotState::Paused if self.random_below(12) == 0 => SlotState::HandedOver,
+            SlotState::Paused if hands_over => SlotState::HandedOver,
             SlotState::Paused => SlotState::Served,
             _ => return,
         };

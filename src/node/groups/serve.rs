@@ -17,11 +17,6 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
-use super::gossip::Gossip;
-use super::local_node::LocalNode;
-use super::local_node::ok_response;
-use super::mirror::CatalogMirror;
-use super::transactions::Locks;
 use crate::base::error::Unavailable;
 use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::base::payload::Payload;
@@ -37,6 +32,11 @@ use crate::node::order::remote::{
     REQUEST_FLAG_ALL_VOTERS, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies, rewrite_request,
 };
 use crate::raft::response::OK;
+
+use super::gossip::Gossip;
+use super::local_node::{LocalNode, ok_response};
+use super::mirror::CatalogMirror;
+use super::transactions::Locks;
 
 pub struct ForwardedCommandServer {
     node: Rc<LocalNode>,

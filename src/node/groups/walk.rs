@@ -1,7 +1,6 @@
 //! Iterates over the whole keyspace in *slices*: ranges of scan positions (key hashes), sized so that each takes about
 //! a millisecond to process.
 
-use super::local_node::{LocalNode, retryable_error};
 use crate::base::limits::KEYSPACE_WALK_STEP_KEYS_MAX;
 use crate::base::slot::SLOTS;
 use crate::command::group_split::MEASURE_SLOT_SIZES_ID;
@@ -9,6 +8,7 @@ use crate::data::keyspace::ScanOrderRange;
 use crate::net::resp::owned::Reply;
 use crate::raft::MembershipChangeError;
 
+use super::local_node::{LocalNode, retryable_error};
 use super::usage::PartitioningStats;
 
 /// A slice holds the scan positions that share a prefix. The first slice uses a prefix of this many bits, which keeps

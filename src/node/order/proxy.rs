@@ -9,7 +9,6 @@
 //! blocked client must be registered on its own node's shards; and the reads of clients with `CLIENT TRACKING`, because
 //! this node would not see the changes that invalidate them.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,7 +25,6 @@ use super::output::{Outgoing, Output};
 use super::queue::{Batch, BatchQueue};
 use super::remote::{Outcome, RemoteReplies, RemoteRequest};
 use super::sender::{Call, CallItem, ItemResult, Sender};
-use crate::shard::connection_order::connection;
 
 /// A call that is ready to be sent. [`Proxy::request`] returns its commands.
 pub struct ProxyCall {

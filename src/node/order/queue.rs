@@ -5,7 +5,7 @@
 //! and answer. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is one ReadIndex
 //! request for all waiting reads.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,7 +20,6 @@ use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 use super::read_index::ReadIndex;
 use super::renewals::SlotFilter;
 use super::submission::Submission;
-use crate::shard::connection_order::connection;
 
 /// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
 /// reads.

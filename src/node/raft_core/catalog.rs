@@ -13,14 +13,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, CatalogChange, directory, version, version_of_setting};
+use crate::base::{clock, disk};
+use crate::catalog::{Catalog, CatalogChange, Feature, directory, version, version_of_setting};
 use crate::command::ConfiguredUsers;
 use crate::node::cluster::initial_settings::InitialSettings;
 use crate::node::cluster::late_settings::{self, LateSettings};

@@ -10,7 +10,6 @@ use std::rc::Rc;
 
 use crate::base::clock;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::data::keyspace::DigestRequest;
 use crate::node::cluster::digests::{DigestSample, Mark, StoredMark};
 use crate::rt;

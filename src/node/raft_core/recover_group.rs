@@ -22,8 +22,7 @@ use crate::base::config::{Config, RecoveryOptions};
 use crate::base::limits::{RECOVERY_EPOCH_OFFSET_COUNT, RECOVERY_EPOCH_STEP};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::Feature;
-use crate::catalog::{CatalogChange, SplitAttempt, version};
+use crate::catalog::{CatalogChange, Feature, SplitAttempt, version};
 use crate::command::group_split::RELEASE_SLOTS_ID;
 use crate::command::handover::{
     ADOPT_CATALOG_ID, BECOME_GROUP_ID, BUMP_REVISION_ID, CEDE_SLOTS_ID, RECORD_RECOVERY_ID,

@@ -11,8 +11,7 @@ use crate::base::limits::{
     SCRIPT_MEMORY_AUTO_BYTES_MIN, SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN,
     SCRIPT_SPARE_MEMORY_DIVISOR,
 };
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, CatalogChange, version};
+use crate::catalog::{Catalog, CatalogChange, Feature};
 use crate::command::lua;
 use crate::rt::memory;
 

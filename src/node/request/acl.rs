@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::config::replace_file;
-use crate::client::fail_now;
-use crate::client::{Client, Flow, Request, reply_now};
+use crate::client::{Client, Flow, Request, fail_now, reply_now};
 use crate::command::{
     DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, acl_replies, load_acl_file, redact_rule,
     rule_options, validate_setuser_rules,

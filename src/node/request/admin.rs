@@ -1,6 +1,5 @@
 //! Server administration commands, such as `COMMAND`, `CONFIG`, `INFO`, `SAVE` and `SHUTDOWN`.
 
-use super::scope::answers_for_other_groups;
 use crate::base::metrics;
 use crate::catalog::{CatalogChange, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
@@ -19,6 +18,7 @@ use crate::shard::Caller;
 use super::audit::log_change;
 use super::debug::debug;
 use super::handlers::SessionHandlers;
+use super::scope::answers_for_other_groups;
 use super::{acl, save, waiting};
 
 pub(super) const HANDLERS: SessionHandlers = &[

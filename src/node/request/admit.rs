@@ -15,14 +15,11 @@
 //! - A follower in redirect mode replies with the leader's address. So does a witness (a voter that stores no data),
 //!   for commands that need data.
 
-use super::sentinel::{Redirect, RedirectPolicy, must_await_switch_master};
-use super::witness::witness_access;
 use crate::base::clock;
 use crate::base::error::{ErrorCode, REMOVED_MESSAGE, Unavailable, WITHHELD_VOTE_MESSAGE};
 use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::slot_of;
-use crate::catalog::Feature;
-use crate::catalog::{SourcePhase, version};
+use crate::catalog::{Feature, SourcePhase};
 use crate::client::{Client, Flow};
 use crate::command::session::Transaction;
 use crate::command::{
@@ -31,13 +28,13 @@ use crate::command::{
     mutation, placement,
 };
 use crate::data::acl::Permission;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, Error};
+use crate::net::resp::{Args, Error, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 
 use super::dispatch::runs_on_eventually_consistent_db;
-use super::witness::{CLUSTER_USERS_UNKNOWN, WitnessAccess};
+use super::sentinel::{Redirect, RedirectPolicy, must_await_switch_master};
+use super::witness::{CLUSTER_USERS_UNKNOWN, WitnessAccess, witness_access};
 
 /// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;

@@ -1,13 +1,10 @@
 //! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the core that runs Raft or the core that owns a shard.
 
-use super::scope::answers_for_other_groups;
-use super::scope::has_cluster_scope;
 use crate::base::error::Unavailable;
 use crate::base::escape;
 use crate::base::limits::{DIFF_KEYS_DEFAULT, DIFF_KEYS_MAX};
 use crate::base::slot::{Placement, SLOTS, shard_of, slot_of};
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::net::resp::{Error, Protocol, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
@@ -22,6 +19,7 @@ use crate::rt;
 
 use super::audit::log_change;
 use super::handlers::SessionHandlers;
+use super::scope::{answers_for_other_groups, has_cluster_scope};
 
 const NO_PEER_PORT: Error = Error::from_static("ERR this node has no peer port: set peer-port");
 

@@ -3,7 +3,6 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
 
-use super::scope::single_group_error;
 use crate::base::config::parse_memory;
 use crate::base::glob::Pattern;
 use crate::client::{Client, Flow, Request, reply_now};
@@ -11,6 +10,8 @@ use crate::command::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID, DIGEST_ID, by_id};
 use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
+
+use super::scope::single_group_error;
 
 const HELP: &[&str] = &[
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -1,20 +1,17 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
-use super::sampling::sample_request;
 use crate::base::config::Durability;
 use crate::base::metrics::error_reply_total;
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
-use crate::command::has_uncached_script;
 use crate::command::session::Role;
 use crate::command::{
-    Flags, Group, KeyScope, Keys, Route, Spec, by_name, is_db_independent, is_replicaof_command,
-    may_be_provisional, mutation, resolve, runs_script,
+    Flags, Group, KeyScope, Keys, Route, Spec, by_name, has_uncached_script, is_db_independent,
+    is_replicaof_command, may_be_provisional, mutation, resolve, runs_script,
 };
 use crate::data::keyspace::Hash64;
 use crate::features::tracking::clear_caching_override;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, CommandCost, Error, Protocol};
+use crate::net::resp::{Args, CommandCost, Error, Failure, Protocol};
 use crate::node::core::command_log::Sender;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
@@ -23,6 +20,7 @@ use crate::shard::Shard;
 use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;
 use super::monitor::is_immediate_in_multi;
+use super::sampling::sample_request;
 
 /// A request's command, or the error from looking it up.
 pub struct ResolvedCommand {

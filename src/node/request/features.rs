@@ -2,23 +2,19 @@
 //! state. This file supplies the node services that they need: error statistics, the Raft log, and scatter-gather
 //! requests to other cores.
 
-use super::scope::must_wait_for_events;
-use super::scope::single_group_error;
 use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::command::{has_uncached_script, runs_script};
-use crate::features::pubsub::{
-    CountsQuery, Scripts, SubscriptionKind, may_match_keyspace_notifications,
-};
+use crate::features::pubsub::{CountsQuery, SubscriptionKind, may_match_keyspace_notifications};
 use crate::features::tracking::set_caching_override;
 use crate::net::resp::Reply;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
 use crate::node::groups::events::EventKind;
 use crate::node::groups::usage::SplitImpact;
-use crate::psync::{self, Pipe, SyncRequest};
+use crate::psync::{self, SyncRequest};
 
 use super::handlers::{SessionHandler, SessionHandlers};
+use super::scope::{must_wait_for_events, single_group_error};
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("subscribe", |engine, client, request| {

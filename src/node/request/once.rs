@@ -9,8 +9,7 @@ use crate::command::{
     decode_queued_command, mutation, placement, resolve,
 };
 use crate::features::pubsub::Scripts;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, Error, OwnedArgs};
+use crate::net::resp::{Args, Error, Failure, OwnedArgs};
 use crate::node::core::engine::Engine;
 
 use super::transaction::Submission;

@@ -4,7 +4,6 @@
 //! A shard is *fenced* while direct reads must wait for it to apply more of the log. This keeps multi-shard commands
 //! atomic, and writes in log order (`shard/router.rs`).
 
-use super::scope::multi_shard_header_slot;
 use crate::base::clock;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, encode_client_command};
@@ -18,6 +17,7 @@ use crate::node::raft_status::RaftRole;
 use crate::shard::{Caller, Shard};
 
 use super::dispatch::ShardTarget;
+use super::scope::multi_shard_header_slot;
 
 impl Engine {
     /// Dispatches a read. It runs at once if this core owns its shard and its connection has no write in flight.

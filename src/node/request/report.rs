@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
-use super::health::spawn_survey;
-use super::waiting::run_unblock;
 use crate::base::clock;
 use crate::base::config::Logging;
 use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
@@ -20,6 +18,8 @@ use crate::rt;
 use crate::shard::UnblockReason;
 
 use super::cluster::{clear_alarm, spawn_cluster_change, spawn_diff, spawn_move_command};
+use super::health::spawn_survey;
+use super::waiting::run_unblock;
 use super::{save, script, sentinel};
 
 impl Engine {

@@ -2,7 +2,6 @@
 //! group's slot is forwarded or redirected, and one over several slots is rejected unless it can be divided. A cluster
 //! of one group runs all cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
-use super::scope::has_cluster_scope;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
@@ -15,11 +14,12 @@ use crate::command::{
     is_replicaof_command, mutation, placement_error, placement_in_scope, transaction_args,
 };
 use crate::features::pubsub::Scripts;
-use crate::net::resp::Args;
-use crate::net::resp::Failure;
+use crate::net::resp::{Args, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
 use crate::shard::{Caller, ForwardedCommand};
+
+use super::scope::has_cluster_scope;
 
 impl Engine {
     /// Routes a keyspace command by its placement: the slot or Raft group in which it must run.

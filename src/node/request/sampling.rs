@@ -6,7 +6,6 @@ use crate::base::metrics::{RequestLatencies, RequestSample};
 use crate::client::{Client, Flow};
 use crate::command::{Route, Spec, parse_with_prefix, resolve};
 use crate::net::resp::Args;
-use crate::node::core::engine::Engine;
 
 /// Called after a request was dispatched, if it was `started` as a sample, must wait, or has waited.
 #[cold]

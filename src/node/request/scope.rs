@@ -1,13 +1,10 @@
 //! Applies `keyspace-scope` to a connection. Under `cluster`, a node of a partitioned cluster answers for all slots or
 //! refuses the command. quorate's own tools always get the scope `group`, because they visit each group themselves.
 
-use crate::catalog::Catalog;
-use crate::catalog::Feature;
-use crate::catalog::version;
+use crate::catalog::{Catalog, Feature};
 use crate::client::Client;
 use crate::command::{Spec, is_keyspace_wide, mutation};
 use crate::net::resp::Error;
-use crate::node::core::engine::Engine;
 use crate::node::core::message::ScopeMessage;
 use crate::node::core::outbox::Outboxes;
 use crate::node::core::routing_state::StreamStatus;

@@ -3,18 +3,14 @@
 
 use futures::future::OptionFuture;
 
-use super::features::subscription_requests;
 use crate::base::config::Durability;
 use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
 use crate::catalog::Feature;
-use crate::catalog::version;
-use crate::client::fail_now;
-use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, reply_now};
+use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, fail_now, reply_now};
 use crate::command::session::ReplyMode;
 use crate::command::{Spec, runs_script, script_fingerprint};
 use crate::features::pubsub::Scripts;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, Error, OwnedArgs, Reply};
+use crate::net::resp::{Args, Error, Failure, OwnedArgs, Reply};
 use crate::node::core::busy_core::is_refused_while_busy;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse};
@@ -22,6 +18,7 @@ use crate::node::raft_core::RaftCore;
 use crate::node::script_watch::{KillOutcome, busy_error};
 use crate::rt;
 
+use super::features::subscription_requests;
 use super::handlers::SessionHandlers;
 
 pub(super) const HANDLERS: SessionHandlers = &[

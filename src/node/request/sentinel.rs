@@ -6,8 +6,6 @@
 //!   former leader closes the connections that Sentinels may have sent to it, each when it would first get `-MOVED`.
 //! - Such a close is safe to retry after: every request that has run gets its reply first.
 
-use super::maintenance::can_hand_off;
-use crate::base::error::Unavailable;
 use crate::base::limits::REDIRECT_IGNORED_MS;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{Library, Link};
@@ -21,7 +19,7 @@ use crate::node::raft_core::RaftCore;
 use crate::rt;
 
 use super::handlers::SessionHandlers;
-use super::maintenance::{Destination, push_moving};
+use super::maintenance::{Destination, can_hand_off, push_moving};
 
 macro_rules! handler {
     ($query:ident) => {

@@ -1,6 +1,5 @@
 //! Commands that need only the connection's session: `HELLO`, `PING`, `SELECT`, `WITH` and others.
 
-use super::once::run_once;
 use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{HelloArgs, Role};
@@ -11,6 +10,7 @@ use crate::node::core::engine::Engine;
 
 use super::acl;
 use super::handlers::SessionHandlers;
+use super::once::run_once;
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("ping", ping),

@@ -2,12 +2,13 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::health::add_raft_state;
 use crate::base::limits::DATABASES;
 use crate::client::Clients;
 use crate::command::session::Role;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::CoreReport;
+
+use super::health::add_raft_state;
 
 impl Engine {
     /// Moves the counts that other parts of the core keep into its metrics.

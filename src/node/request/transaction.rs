@@ -15,7 +15,6 @@
 //!
 //! Inside a transaction, `WITH` can wrap only the `EXEC`: its options apply to all of the queued commands.
 
-use super::once::check_transaction_once;
 use crate::base::config::Durability;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
@@ -28,14 +27,16 @@ use crate::command::{
 };
 use crate::features::eventual::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED};
 use crate::features::pubsub::Scripts;
-use crate::net::resp::Failure;
-use crate::net::resp::{Args, CommandCost, Error, OwnedArgs, Reply, parse_first_line, reply_len};
+use crate::net::resp::{
+    Args, CommandCost, Error, Failure, OwnedArgs, Reply, parse_first_line, reply_len,
+};
 use crate::node::core::engine::Engine;
 use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
 use crate::shard::ForwardedCommand;
 
 use super::dispatch::runs_on_eventually_consistent_db;
 use super::handlers::{SessionHandlers, session_handler};
+use super::once::check_transaction_once;
 use super::session::parse_database;
 use super::{monitor, once};
 

@@ -5,14 +5,11 @@ use std::sync::Arc;
 
 use crate::client::{Client, Clients};
 use crate::command::{Flags, Spec, check_permission};
-use crate::data::acl::User;
-use crate::data::acl::Users;
+use crate::data::acl::{User, Users};
 use crate::features::pubsub::PubSub;
 use crate::net::resp::{Args, Error};
-use crate::node::cluster::witness_users::ClusterUsers;
-use crate::node::cluster::witness_users::SharedClusterUsers;
+use crate::node::cluster::witness_users::{ClusterUsers, SharedClusterUsers};
 use crate::node::core::admission::AdmissionState;
-use crate::node::core::engine::Engine;
 
 /// Besides pub/sub. A witness refuses all other commands that other nodes would run.
 const CLUSTER_COMMANDS: [&str; 10] = [

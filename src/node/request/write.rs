@@ -1,7 +1,6 @@
 //! Appends clients' writes to this core's current batch. A batch collects the writes of one event-loop iteration, and
 //! is submitted to the Raft log as a unit.
 
-use super::scope::multi_shard_header_slot;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::catalog::Catalog;
@@ -18,6 +17,7 @@ use crate::node::raft_status::RaftRole;
 use crate::shard::Caller;
 
 use super::dispatch::ShardTarget;
+use super::scope::multi_shard_header_slot;
 
 impl Engine {
     /// Appends a client's write to the current batch.

@@ -14,8 +14,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft::metrics::RaftMetrics;
 use openraft::{AsyncRuntime, ChangeMembers};
 
-use crate::base::error::ErrorCode;
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{LEARNER_CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::net::resp::{self, Failure};
 use crate::raft::peers::SendWatermark;

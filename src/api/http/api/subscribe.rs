@@ -20,8 +20,7 @@ use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::HttpSession;
 use crate::base::error::ErrorCode;
-use crate::net::resp::Failure;
-use crate::net::resp::reply_len;
+use crate::net::resp::{Failure, reply_len};
 use crate::server::inprocess::parse;
 
 use super::ApiRequest;

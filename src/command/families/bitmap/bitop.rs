@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::data::value::{Text, Value};

@@ -16,7 +16,6 @@ use std::borrow::Cow;
 
 use crate::base::limits::BULK_BYTES_MAX;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
 use crate::data::value::StringRef;

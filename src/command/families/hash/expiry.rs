@@ -5,7 +5,6 @@
 
 use crate::base::limits::EXPIRE_SCAN_KEYS;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{TimeUnit, reported_expiry_ms};
 use crate::command::spec::{Handler, Outcome};

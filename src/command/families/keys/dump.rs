@@ -3,7 +3,6 @@
 use crate::base::legacy;
 use crate::base::limits::EXPIRY_MS_MAX;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::invalid_time_error;
 use crate::command::mutation;

@@ -5,7 +5,6 @@
 
 use crate::base::config::EvictionOrder;
 use crate::catalog::Feature;
-use crate::catalog::version::THIRD;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
 use crate::data::keyspace::{AccessClock, EntryRef};

@@ -12,7 +12,6 @@ use bytes::{Buf, BufMut};
 use crate::base::glob;
 use crate::base::limits::SCAN_SHARD_KEYS_MIN;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::{Context, LocalShard, Rng};
 use crate::command::spec::Outcome;
 use crate::data::keyspace::{EntryRef, SCAN_POSITION_BITS};

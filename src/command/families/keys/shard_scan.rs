@@ -12,7 +12,6 @@
 use std::sync::OnceLock;
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Combine, Outcome, Route, Spec};
 use crate::net::resp::{Args, Reply, parse_int};

@@ -10,7 +10,6 @@ use std::ops::Range;
 
 use crate::base::slot::slot_of;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::floats::FloatSyntax;
 use crate::command::spec::{KeyScope, Outcome};

@@ -8,8 +8,7 @@ pub(in crate::command) mod scripts;
 #[cfg(test)]
 mod tests;
 
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, version};
+use crate::catalog::{Catalog, Feature};
 use crate::command::lua::{self, Limits};
 
 /// The Lua engine version and the script resource limits that are in effect according to `catalog`.

@@ -4,7 +4,6 @@ use crate::base::limits::{
     STREAM_ENTRY_BYTES_MAX, STREAM_TRIM_BLOCKS_MAX, STREAM_TRIM_ENTRIES_MAX,
 };
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;

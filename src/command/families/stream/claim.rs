@@ -1,7 +1,6 @@
 //! `XCLAIM` and `XAUTOCLAIM`: reassigning pending entries to another consumer.
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_at_least;
 use crate::command::spec::Outcome;

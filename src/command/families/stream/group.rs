@@ -1,7 +1,6 @@
 //! `XGROUP`: creates, repositions and deletes consumer groups and consumers.
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;

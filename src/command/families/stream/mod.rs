@@ -25,8 +25,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use crate::catalog::Feature;
-use crate::catalog::version;
+use crate::catalog::{Feature, version};
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Route, Spec};
 use crate::data::value::StreamRules;

@@ -3,7 +3,6 @@
 //! With `BLOCK`, a request that finds no entries blocks its client; see `command/blocking.rs`.
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::blocking::BlockingSpec;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;

@@ -1,7 +1,6 @@
 //! `SET` and its variants, `MSET` and its variants, `GETSET`, `GETDEL` and `GETEX`.
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{TimeUnit, parse_expiry_ms};
 use crate::command::spec::{Outcome, Spec};

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use foldhash::{HashMap, HashMapExt};
 
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::{parse_at_least, parse_integer};
 use crate::command::spec::Outcome;

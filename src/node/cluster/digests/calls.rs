@@ -15,7 +15,6 @@ use futures::future::{LocalBoxFuture, ready};
 use crate::base::address::NodeAddress;
 use crate::base::payload::Payload;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::node::order::sequencer::Sequencer;
 use crate::raft::response::{OK, error, parse_ok};
 use crate::raft::{Group, Member, MemberState, PeerCall, Transport};

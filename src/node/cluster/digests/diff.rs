@@ -13,14 +13,12 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
-use crate::base::error::ErrorCode;
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::DIGEST_ENTRY_TIMEOUT_MS;
 use crate::base::payload::Payload;
 use crate::base::retry::Deadline;
 use crate::data::keyspace::{DigestRequest, KeyDigest, ScanOrderRange};
-use crate::net::resp::Failure;
-use crate::net::resp::{Error, Protocol, Reply, encode, translate};
+use crate::net::resp::{Error, Failure, Protocol, Reply, encode, translate};
 use crate::node::cluster::reply::{bulk_string, map_reply};
 use crate::raft::PeerCall;
 use crate::raft::response::{OK, error, ok, parse_error, parse_ok};

@@ -17,8 +17,7 @@ use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, version};
+use crate::catalog::{Catalog, Feature};
 use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputState};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
@@ -27,6 +26,7 @@ use crate::net::resp::{Args, Failure, Span, decode_unavailable, encode_unavailab
 use crate::shard::{Caller, POP_TRACKER_CLIENT, ResumedWait};
 
 use settlements::PopRef;
+
 pub use settlements::{SettlementWrite, Settlements, Verdict};
 
 const HALF_CLOSED_MESSAGE: &str =

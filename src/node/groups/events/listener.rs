@@ -19,14 +19,13 @@ use crate::base::limits::{
 use crate::base::payload::Payload;
 use crate::node::cluster::rpc;
 use crate::node::groups::GroupOutput;
+use crate::node::groups::gossip::Gossip;
+use crate::node::groups::local_node::LocalNode;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 
-use super::Output;
-use super::{EventFilter, EventKind, Poll};
-use crate::node::groups::gossip::Gossip;
-use crate::node::groups::local_node::LocalNode;
-use crate::node::groups::waits::WaitQueues;
+use super::wait_queues::WaitQueues;
+use super::{EventFilter, EventKind, Output, Poll};
 
 #[derive(Default)]
 struct Listener {

@@ -17,6 +17,7 @@
 mod listener;
 mod output;
 mod source;
+pub(super) mod wait_queues;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,14 +1,15 @@
 //! What event streams, and the remote waits that they wake, hand to the Raft core's event loop.
 
-use bytes::Bytes;
-
-use crate::node::groups::ForwardedCommandReply;
-use crate::shard::{Caller, WaiterId};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::EventKind;
+use bytes::Bytes;
+
+use crate::node::groups::ForwardedCommandReply;
 use crate::node::groups::local_node::LocalNode;
+use crate::shard::{Caller, WaiterId};
+
+use super::EventKind;
 
 /// The event loop handles these in order.
 pub enum GroupOutput {

@@ -1,5 +1,6 @@
 //! The sending end of event streams.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,11 +14,10 @@ use crate::base::limits::{
     EVENT_POLL_MS, EVENT_STREAM_BYTES_MAX, EVENT_STREAM_IDLE_MS, PUBSUB_RPC_BYTES_SOFT,
 };
 use crate::node::cluster::rpc;
+use crate::node::groups::local_node::LocalNode;
 use crate::rt::net;
-use std::cell::RefCell;
 
 use super::{EventFilter, EventKind, Poll, SharedEventFilter};
-use crate::node::groups::local_node::LocalNode;
 
 #[derive(Default)]
 struct Source {

@@ -13,15 +13,14 @@ use crate::base::slot_set::SlotSet;
 use crate::command::fan_out::{COUNT_ID, FLUSH_ID, RANDOM_KEY_ID, SCAN_ID, take_key_counts};
 use crate::command::{decode_queued_command, merge_scan_parts};
 use crate::data::keyspace::ScanOrderRange;
-use crate::net::resp::Failure;
 use crate::net::resp::{
-    Args, Error, Protocol, Reply, encode, encode_array_header, encode_bulk, parse_int,
+    Args, Error, Failure, Protocol, Reply, encode, encode_array_header, encode_bulk, parse_int,
 };
+use crate::node::groups::calls::Forwarding;
+use crate::node::groups::local_node::LocalNode;
 use crate::rt::net;
 
 use super::{FanOut, Part};
-use crate::node::groups::calls::Forwarding;
-use crate::node::groups::local_node::LocalNode;
 
 /// The result of one step of a scan.
 struct ScanStep {

@@ -25,11 +25,10 @@ use crate::command::fan_out::FLUSH_ID;
 use crate::command::mutation;
 use crate::net::resp::{Error, Failure, Protocol, Token, parse_int};
 use crate::node::cluster::group_map::GroupMap;
-use crate::rt;
-use crate::shard::ForwardedCommand;
-
 use crate::node::groups::ForwardedCommandReply;
 use crate::node::groups::calls::Forwarding;
+use crate::rt;
+use crate::shard::ForwardedCommand;
 
 /// One group's reply to a part.
 struct Part {

@@ -19,16 +19,12 @@ use crate::net::resp::encode_bulk;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::{MoveProgress, MoveReport};
 use crate::node::cluster::rpc;
-use crate::node::groups::leader_calls::LeaderRequest;
+use crate::node::groups::leader_calls::{LEADER_REQUEST_ID, LeaderRequest, RETRY_INTERVAL};
+use crate::node::groups::local_node::{check_sole_slot_owner, ok_response};
 use crate::node::groups::move_error::{MoveError, MoveResult, invalid, temporary};
-use crate::node::groups::splits::check_sole_slot_owner;
 use crate::node::groups::walk::slot_sizes;
 
-use crate::node::groups::leader_calls::{LEADER_REQUEST_ID, RETRY_INTERVAL};
-
-use super::Moves;
-use super::run_move_step;
-use crate::node::groups::local_node::ok_response;
+use super::{Moves, run_move_step};
 
 /// The reply to `__move` and `__moves`.
 #[derive(Debug, Clone)]

@@ -13,13 +13,11 @@ use crate::command::move_step::MoveStep;
 use crate::net::resp::owned::Reply as OwnedReply;
 use crate::net::resp::{Error, Failure, Reply};
 use crate::node::cluster::move_report::MoveReport;
-use crate::node::groups::leader_calls::LeaderRequest;
+use crate::node::groups::leader_calls::{LeaderCalls, LeaderRequest, Request};
+use crate::node::groups::local_node::LocalNode;
 use crate::node::groups::move_error::{MoveResult, invalid, temporary};
 
 use super::calls::parse_reply;
-use crate::node::groups::leader_calls::LeaderCalls;
-use crate::node::groups::leader_calls::Request;
-use crate::node::groups::local_node::LocalNode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveCommand {

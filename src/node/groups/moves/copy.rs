@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 
-use super::source::MoveEvent;
 use crate::base::limits::{
     FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CHANGED_BYTES_SOFT,
     MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS, MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
@@ -24,15 +23,14 @@ use crate::command::moves::{EXPORT_ID, TAKE_ID};
 use crate::data::keyspace::ExportProgress;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::MoveProgress;
-use crate::node::groups::leader_calls::LeaderRequest;
+use crate::node::groups::leader_calls::{LeaderRequest, RETRY_INTERVAL, Request};
 use crate::node::groups::move_error::{MoveError, MoveResult, invalid, temporary};
 use crate::raft::MembershipChangeError;
 use crate::rt::{self, net};
 
-use crate::node::groups::leader_calls::{RETRY_INTERVAL, Request};
-
 use super::Moves;
 use super::calls::parse_reply;
+use super::source::MoveEvent;
 
 struct Piece {
     number: u64,

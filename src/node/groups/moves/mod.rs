@@ -6,7 +6,6 @@
 //! | `calls` | serves the requests by which any node asks a group's leader for its part |
 //! | `source` | decides what the source's leader does next, without I/O |
 //! | `task`, `copy` | perform those actions; `copy` sends the keys |
-//! | `status` | the progress that the source reports |
 //! | this file | what else a leader does: it ends an orphaned import, and adopts what others know of slot owners |
 //!
 //! Every task derives its next step from the log, so a new leader continues where the last one stopped.
@@ -17,31 +16,29 @@ mod copy;
 mod source;
 #[cfg(test)]
 mod source_tests;
-mod status;
 mod task;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use super::leader_calls::{RETRY_INTERVAL, Request};
 use crate::base::clock;
 use crate::base::limits::{GOSSIP_INTERVAL_MS, SPLIT_WAIT_MS};
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, Import, MovePhase, version};
+use crate::catalog::{Catalog, Feature, Import, MovePhase};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::{ADOPT_OWNERS_ID, MOVE_STEP_ID};
-use crate::node::groups::move_error::MoveResult;
-use crate::rt;
-
 use crate::node::groups::gossip::Gossip;
 use crate::node::groups::leader_calls::LeaderCalls;
 use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::move_error::MoveResult;
+use crate::node::groups::move_status::MoveStatus;
 use crate::node::groups::task_lock::TaskLock;
-use crate::node::groups::transactions::Locks;
-use crate::node::groups::transactions::Resolver;
+use crate::node::groups::transactions::{Locks, Resolver};
+use crate::rt;
+
+use super::leader_calls::{RETRY_INTERVAL, Request};
 use calls::LoggedState;
+
 pub use command::{MoveCommand, MoveCommands};
-pub use status::MoveStatus;
 
 /// A leader's part in moves, as their source or their target.
 pub struct Moves {

@@ -21,13 +21,12 @@ use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID, TAKE_SLOT_OWNERS
 use crate::command::mutation;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
+use crate::node::groups::fence::REJOIN_ADVICE;
+use crate::node::groups::local_node::{invalid_request_error, ok_response, retryable_error};
 use crate::raft::{MemberState, MembershipChangeError, PeerCall, SplitTarget};
 use crate::rt::{self, net};
 
 use super::Splits;
-use crate::node::groups::fence::REJOIN_ADVICE;
-use crate::node::groups::local_node::ok_response;
-use crate::node::groups::local_node::{invalid_request_error, retryable_error};
 
 /// Reply to the new group: the slots are handed over to it.
 const SLOTS_GRANTED: u8 = 1;

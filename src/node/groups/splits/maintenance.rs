@@ -10,14 +10,12 @@
 //! A forced recovery may lose the log entry of a split. If the leader then discovers the group that this split created,
 //! it gives up (*cedes*) that group's slots.
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::rc::Rc;
 
-use super::Splits;
-use super::UnownedKeys;
 use crate::base::limits::SPLIT_WAIT_MS;
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, SplitAttempt, version};
+use crate::catalog::{Catalog, Feature, SplitAttempt};
 use crate::command::handover::{CEDE_SLOTS_ID, COMMIT_SPLIT_ID};
 use crate::node::groups::local_node::LocalNode;
 use crate::node::groups::mirror::CatalogMirror;
@@ -25,7 +23,8 @@ use crate::node::groups::moves::Moves;
 use crate::node::groups::task_lock::TaskLock;
 use crate::raft::{MemberState, MembershipChangeError, SplitTarget};
 use crate::rt;
-use std::cell::Cell;
+
+use super::{Splits, UnownedKeys};
 
 /// One of the steps that follow a split.
 #[derive(Clone, Copy)]

@@ -29,25 +29,23 @@ use crate::base::limits::{
 use crate::base::retry::Deadline;
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::Feature;
-use crate::catalog::{Catalog, SplitAttempt, version};
+use crate::catalog::{Catalog, Feature, SplitAttempt};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::MOVE_STEP_ID;
 use crate::data::keyspace::DigestRequest;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::view::address_of;
-use crate::node::groups::leader_calls::Request;
-use crate::node::groups::local_node::{invalid_request_error, retryable_error};
-use crate::node::groups::walk::slot_sizes;
-use crate::raft::{EPOCH_MAX, Member, MembershipChangeError};
-use crate::rt;
-
 use crate::node::groups::fence::Fence;
 use crate::node::groups::gossip::Gossip;
-use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::leader_calls::Request;
+use crate::node::groups::local_node::{
+    LocalNode, check_sole_slot_owner, invalid_request_error, retryable_error,
+};
 use crate::node::groups::task_lock::TaskLock;
 use crate::node::groups::transactions::Locks;
-use crate::node::groups::walk::KeyspaceWalk;
+use crate::node::groups::walk::{KeyspaceWalk, slot_sizes};
+use crate::raft::{EPOCH_MAX, Member, MembershipChangeError};
+use crate::rt;
 
 /// The delay between polls of a learner or of the new group.
 const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
@@ -310,32 +308,6 @@ impl Splits {
             self.gossip.poll_group(id, false).await;
         }
     }
-}
-
-/// Checks that no other group owns some of this group's slots, as it may if a forced recovery has lost a split. A
-/// new group on those slots would supersede that owner, which would then drop its keys.
-pub async fn check_sole_slot_owner(node: &LocalNode) -> Result<(), MembershipChangeError> {
-    let conflict = || {
-        let (map, catalog) = (node.map(), node.catalog());
-        let slots = catalog.home_range();
-        let mut others = map
-            .groups_with_final_split()
-            .map(|one| one.group)
-            .filter(|id| *id != slots.start);
-        others.find_map(|id| match slots.contains(id) {
-            true => Some(format!("group {id} has the slots from {id} on")),
-            false => (catalog.generation() > 0 && !map.has_had_leader(id)).then(|| {
-                format!(
-                    "group {id} has not answered, and may know of a split that a forced recovery has lost: \
-                     bring it back or restore it first"
-                )
-            }),
-        })
-    };
-    // A newly started leader needs a round of gossip before it has heard from the other groups.
-    node.wait_until(GOSSIP_INTERVAL_MS, || conflict().is_none())
-        .await;
-    conflict().map_or(Ok(()), retryable_error)
 }
 
 fn check_catalog_allows_split(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
@@ -15,15 +16,12 @@ use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{by_name, is_keyspace_wide};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
+use crate::node::groups::local_node::{invalid_request_error, ok_response, retryable_error};
+use crate::node::groups::usage::SplitImpact;
 use crate::raft::{Member, MemberState, MembershipChangeError, PeerCall};
 use crate::rt::{self, net};
-use bytes::Bytes;
 
-use super::POLL_INTERVAL;
-use super::Splits;
-use crate::node::groups::local_node::ok_response;
-use crate::node::groups::local_node::{invalid_request_error, retryable_error};
-use crate::node::groups::usage::SplitImpact;
+use super::{POLL_INTERVAL, Splits};
 
 impl Splits {
     /// Resolves `ids` to the learners that will form the new group.

@@ -4,6 +4,7 @@
 //! the drop as complete. A replica that has not finished stalls at that entry, so the leader waits for the members to
 //! finish before it proposes the entry.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,18 +14,14 @@ use crate::base::limits::{GOSSIP_TIMEOUT_MS, SLOT_CLEANUP_POLL_MS, SPLIT_WAIT_MS
 use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Feature;
-use crate::catalog::version;
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, DROP_UNOWNED_KEYS_ID, FINISH_KEY_DROP_ID};
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
+use crate::node::groups::local_node::{LocalNode, ok_response};
+use crate::node::groups::walk::KeyspaceWalk;
 use crate::raft::{MemberState, MembershipChangeError, PeerCall};
 use crate::rt::{self, net};
-
-use crate::node::groups::local_node::LocalNode;
-use crate::node::groups::local_node::ok_response;
-use crate::node::groups::walk::KeyspaceWalk;
-use std::rc::Rc;
 
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(SLOT_CLEANUP_POLL_MS);
 

@@ -6,8 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::Transactions;
-use super::commit::{AbortCause, Action, Commit, StepResult};
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
@@ -21,11 +19,13 @@ use crate::command::cross_group::{
     COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part, key_slots,
 };
 use crate::command::{EXEC_ID, decode_queued_command, mutation};
-use crate::net::resp::Failure;
-use crate::net::resp::{Error, Protocol, Token, is_null_reply, parse_int};
+use crate::net::resp::{Error, Failure, Protocol, Token, is_null_reply, parse_int};
 use crate::node::groups::ForwardedCommandReply;
 use crate::rt;
 use crate::shard::{Caller, ForwardedCommand};
+
+use super::Transactions;
+use super::commit::{AbortCause, Action, Commit, StepResult};
 
 const TIMEOUT_MESSAGE: &str =
     "the command has not run: its slots are contended or moving, or a group is slow";

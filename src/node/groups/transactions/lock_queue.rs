@@ -4,6 +4,7 @@
 //! A split or a move *drains* its slots in the same way. The queue is in memory only: a `__prepare` travels in a call
 //! with an id, which only the leader that admitted it can log.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
@@ -22,13 +23,10 @@ use crate::command::cross_group::{
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::{decode_queued_command, mutation};
 use crate::net::resp::owned::Reply;
-use crate::node::groups::local_node::CONDITION_POLL_INTERVAL;
-use crate::node::groups::local_node::LocalNode;
-use crate::node::groups::local_node::retryable_error;
+use crate::node::groups::local_node::{CONDITION_POLL_INTERVAL, LocalNode, retryable_error};
 use crate::node::order::remote::{commands_of_request, rewrite_request};
 use crate::raft::MembershipChangeError;
 use crate::rt;
-use std::cell::RefCell;
 
 const LOCKED_REASON: &str =
     "a transaction that waits for another group has locked some of the slots";

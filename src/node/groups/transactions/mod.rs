@@ -20,11 +20,12 @@ mod turns;
 pub use lock_queue::Locks;
 pub use resolver::Resolver;
 
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
 use crate::node::groups::calls::Forwarding;
 use crate::node::groups::gossip::Gossip;
 use crate::node::groups::local_node::LocalNode;
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
 
 /// Coordinates the transactions of this node's clients.
 pub struct Transactions {

@@ -1,6 +1,7 @@
 //! A leader's background work for transactions over several groups. It follows from the catalog alone, so a new leader
 //! resumes it.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -19,17 +20,14 @@ use crate::catalog::{Attempt, AttemptId, Decision};
 use crate::command::cross_group::{FORGET_ID, LIST_LOCKS_ID, RESOLVE_ID};
 use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
-use crate::node::groups::leader_calls::LeaderRequest;
-use crate::node::groups::leader_calls::Request;
+use crate::node::groups::leader_calls::{LeaderCalls, LeaderRequest, Request};
+use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::task_lock::TaskLock;
 use crate::node::order::remote::{RemoteRequest, decode_replies};
 use crate::rt;
-use std::cell::RefCell;
 
 use super::Locks;
 use super::coordinator::encode_finish;
-use crate::node::groups::leader_calls::LeaderCalls;
-use crate::node::groups::local_node::LocalNode;
-use crate::node::groups::task_lock::TaskLock;
 
 type FinishReply = Shared<LocalBoxFuture<'static, Option<Bytes>>>;
 

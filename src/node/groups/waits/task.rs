@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -23,13 +24,12 @@ use crate::command::wait_parts::{
 use crate::command::{Group, Spec, decode_queued_command, placement, pops};
 use crate::net::resp::{Args, encode, is_null_reply};
 use crate::node::groups::events::EventKind;
+use crate::node::groups::events::wait_queues::{Action, QueueKind, Waiter};
 use crate::node::groups::{ForwardedCommandReply, GroupOutput};
 use crate::rt::{self, net};
 use crate::shard::{RemoteWait, UnblockReason};
-use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::RemoteWaits;
-use super::{Action, QueueKind, Waiter};
 
 /// How often a sleeping task checks whether the node has stopped.
 const STOP_POLL_MS: u64 = 1000;
