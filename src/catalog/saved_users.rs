@@ -117,6 +117,7 @@ impl SavedUsers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::version;
     use crate::data::acl::User;
 
     fn sample_catalog_and_users() -> (Catalog, SavedUsers) {

@@ -89,6 +89,7 @@ pub(super) fn deprecation(spec: &Spec, version: u16) -> Option<(&'static str, &'
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::version;
     use crate::command::Renames;
     use crate::command::golden::grammar::with_line_args;
     use crate::command::introspect::command_under;

@@ -310,6 +310,7 @@ pub fn parse_args<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::version;
 
     #[test]
     fn mutation_round_trips_and_corruption_is_rejected() {

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::limits::{
     LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS, PUBLISH_TIMEOUT_MS,

@@ -10,7 +10,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 
 use crate::base::clock;
 use crate::base::error::Unavailable;

@@ -44,7 +44,7 @@ struct Coordinator<'g> {
     transactions: &'g Rc<Transactions>,
     caller: Caller,
     durability: Durability,
-    /// See [`Forwarder::push`](crate::node::groups::Forwarder::push).
+    /// See [`Forwarder::push`](crate::node::groups::forwarder::Forwarder::push).
     is_overdue: bool,
     /// No further attempt begins after it.
     deadline: Deadline,
