@@ -28,7 +28,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::payload::Payload;
-use crate::command::{custom, mutation};
+use crate::command::{RERUN, custom, mutation};
 use crate::net::resp::{Failure, Protocol, encode_unavailable, is_tagged};
 use crate::raft::CallError;
 use crate::raft::response::{ERROR, OK};
@@ -231,7 +231,12 @@ pub fn decode_reply(reply: &mut Bytes, command: &[u8]) {
 #[cold]
 fn tag_error_of_earlier_release(reply: &mut Bytes, command: &[u8]) {
     let text = String::from_utf8_lossy(&reply[1..]);
-    let Failure::Unavailable(reason) = Failure::from_text(text.trim_end_matches("\r\n")) else {
+    let text = text.trim_end_matches("\r\n");
+    // A provisional script's request for a second run is its result, which its client's core looks for.
+    if text == RERUN.0 {
+        return;
+    }
+    let Failure::Unavailable(reason) = Failure::from_text(text) else {
         return;
     };
     let may_be_result = mutation::parse_header(command)
@@ -288,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn tagged_response_tells_results_from_refusals() {
+    fn tagged_response_distinguishes_results_from_refusals() {
         for reply in [
             "-BUSY a\r\n",
             "RBUSY a\r\n",
@@ -313,6 +318,14 @@ mod tests {
             ("eval", "-LOCKED a\r\n", "-LOCKED a\r\n"),
         ] {
             assert_eq!(round_trip(command, reply, false), decoded);
+        }
+    }
+
+    #[test]
+    fn request_to_rerun_a_script_arrives_unchanged_from_any_release() {
+        let reply = format!("-{}\r\n", RERUN.0);
+        for tags_errors in [false, true] {
+            assert_eq!(round_trip("eval", &reply, tags_errors), reply);
         }
     }
 
