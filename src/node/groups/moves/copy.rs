@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 
+use crate::base::error::Unavailable;
 use crate::base::limits::{
     FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CHANGED_BYTES_SOFT,
     MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS, MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
@@ -241,6 +242,11 @@ impl<'a> Attempt<'a> {
                 .await
             {
                 Err(MembershipChangeError::Timeout(reason)) => {
+                    self.moves.status.wait_reason.replace(Some(reason))
+                }
+                // An error reply, such as `BUSY`, does not mean that this node has stopped leading.
+                Err(MembershipChangeError::Unavailable(reason @ Unavailable::Other { .. })) => {
+                    let reason = reason.to_string();
                     self.moves.status.wait_reason.replace(Some(reason))
                 }
                 result => {

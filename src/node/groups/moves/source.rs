@@ -14,6 +14,7 @@
 //! - The target is told to own the slots only after the decision is in the source's log.
 //! - An attempt that fails is resumed or aborted, so its pause ends.
 
+use crate::base::error::Unavailable;
 use crate::base::limits::{MOVE_CATCH_UP_MS_TARGET, MOVE_CATCH_UP_PASSES_MAX};
 use crate::base::retry::Deadline;
 use crate::base::slot_owners::SlotOwners;
@@ -289,6 +290,9 @@ impl MoveSource {
             }
             MoveError::Invalid(reason) | MoveError::Temporary(reason) => {
                 self.end_attempt(copy, reason)
+            }
+            MoveError::Unavailable(reason @ Unavailable::Other { .. }) => {
+                self.end_attempt(copy, reason.to_string())
             }
             MoveError::Unavailable(_) => self.end_attempt(copy, LEADER_CHANGED_REASON.into()),
         }

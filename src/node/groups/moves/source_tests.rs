@@ -1,6 +1,6 @@
 //! Runs [`MoveSource`] against the catalogs of two groups, with failed, repeated and late steps.
 
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::MOVE_CATCH_UP_PASSES_MAX;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, CatalogChange, Import, MovePhase};
@@ -237,6 +237,23 @@ fn kind_of_an_error_decides_between_abort_and_restart() {
         });
         assert_eq!(ended.0, phase, "{}", ended.1);
     }
+}
+
+#[test]
+fn restart_records_the_error_reply_that_ended_the_copy() {
+    let busy = MoveError::Unavailable(ErrorCode::Busy.with("a script runs"));
+    let (mut model, mut error) = (Model::new(), Some(busy));
+    model.run(|model, action| {
+        match error.take_if(|_| matches!(action, MoveAction::CompleteCopy(_))) {
+            Some(error) => MoveEvent::Failed(error),
+            None => model.perform(action),
+        }
+    });
+    let last_reason = model.steps.iter().rev().find_map(|(_, step)| match step {
+        MoveStep::Restart { reason, .. } => Some(reason.as_str()),
+        _ => None,
+    });
+    assert_eq!(last_reason, Some("BUSY a script runs"));
 }
 
 #[test]
