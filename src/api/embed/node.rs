@@ -225,8 +225,8 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Command`] if `change-feed-size` is 0, or if `from` belongs to another Raft group, which has split off
-    /// from this node's group. (An index in the feed includes the id of its Raft group.) It has the code
-    /// `CLUSTERDOWN` if this node is quarantined.
+    /// from this node's group. (An index in the feed includes the id of its Raft group.)
+    /// [`Error::Unavailable`] if this node is quarantined.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
@@ -234,7 +234,7 @@ impl Node {
         };
         let changes = self.0.changes.as_ref().ok_or_else(disabled)?;
         if self.is_quarantined() {
-            return Err(Error::Command(Unavailable::Diverged.to_string()));
+            return Err(Error::from_unavailable(&Unavailable::Diverged));
         }
         let group = group_of_position(from);
         if self.0.node_state.is_split_off_group(group) {

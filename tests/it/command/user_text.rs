@@ -184,8 +184,12 @@ fn no_injection_into_server_sent_events_http_headers_or_exported_json_lines() {
     ];
     let response = client.post_command("", &serde_json::to_string(&script).unwrap());
     assert_eq!(
-        (response.header("quorate-leader"), response.header("forged")),
-        ("x", "")
+        (
+            response.status,
+            response.header("quorate-leader"),
+            response.header("forged")
+        ),
+        (400, "", "")
     );
 
     let file = server.directory().join("keys.jsonl");
