@@ -450,6 +450,13 @@ fn the_last_node_of_a_rollout_applies_its_new_settings_once() {
             assert_eq!(reply.elements()[1], bulk(value));
         }
         assert_eq!(admin.run("CONFIG SET min-durability low"), ok());
+        // A node compares its settings with the catalog that it has stored, which a quorum's write need not have reached.
+        let mut last = cluster.endpoint(2).open(TEST_TIMEOUT).unwrap();
+        assert_eq!(last.run("AUTH secret"), ok());
+        eventually("the change on the last node", || {
+            last.run("CONFIG GET min-durability").elements()[1] == bulk("low")
+        });
+        eventually("its checkpoint", || last.run("SAVE") == ok());
         cluster.stop(2);
         cluster.start(2, &new);
         await_log_line(&cluster, &[2], "ignoring \"min-durability high\"");
