@@ -139,10 +139,10 @@ impl Nemesis<'_> {
             Fault::BridgePartition => cluster.network().partition(leader, follower),
             Fault::PartitionFollowers => cluster.network().partition(follower, other),
             Fault::LossyNetwork => cluster.network().set_all_links(LinkFaults {
-                is_partitioned: false,
                 packet_loss_permille: 50,
                 delay: Duration::from_millis(10),
                 jitter: Duration::from_millis(20),
+                ..LinkFaults::default()
             }),
             Fault::TransferLeadership => drop(cluster.try_run(follower, "RAFT TRANSFER")),
             Fault::RollingRestart => self.restart_all(),

@@ -166,9 +166,16 @@ fn pops_that_their_node_skips_by_installing_a_checkpoint_are_undone() {
     let (leader, deaf) = (cluster.leader(), cluster.follower());
     fill(&cluster, leader);
     let mut popper = cluster.connect(deaf);
-    // A follower forwards one call at a time, so no response to a write may be outstanding.
     assert_eq!(popper.run("LLEN job"), integer(1));
-    cluster.network().partition_one_way(leader, deaf);
+    // The follower gets no entries, but still the responses to its calls. It forwards one call at a time, so the pops
+    // would otherwise wait forever behind an earlier one, such as this write's.
+    cluster
+        .network()
+        .block_port(leader, deaf, cluster.peer_port(deaf));
+    let _writer = send(&cluster, deaf, &["SET earlier write"]);
+    eventually("the earlier write to commit", || {
+        cluster.try_run(leader, "EXISTS earlier") == Some(integer(1))
+    });
     let request = POPS.join("\r\n") + "\r\n";
     popper.send(request.as_bytes()).unwrap();
     eventually("the pops to commit", || {

@@ -84,6 +84,8 @@ impl Namespace {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LinkFaults {
     pub is_partitioned: bool,
+    /// Packets to this TCP port are dropped.
+    pub blocked_port: Option<u16>,
     /// Packets dropped per thousand.
     pub packet_loss_permille: u64,
     pub delay: Duration,
@@ -163,6 +165,11 @@ impl Network {
         self.links.0.lock().unwrap()[from][to].is_partitioned = true;
     }
 
+    /// Drops the packets from node `from` to `port` of node `to`. The connections that `to` has opened keep working.
+    pub fn block_port(&self, from: usize, to: usize, port: u16) {
+        self.links.0.lock().unwrap()[from][to].blocked_port = Some(port);
+    }
+
     pub fn partition(&self, first: usize, second: usize) {
         self.partition_one_way(first, second);
         self.partition_one_way(second, first);
@@ -218,6 +225,13 @@ fn create_tun_device(node: usize) -> io::Result<File> {
     run_ip(&format!("addr add {}/24 dev wire0", host(node)))?;
     run_ip("link set wire0 up")?;
     Ok(device)
+}
+
+/// The destination port of an IPv4 packet that carries TCP or UDP.
+fn destination_port(packet: &[u8]) -> Option<u16> {
+    let header_bytes = usize::from(packet[0] & 0xf) * 4;
+    let port = packet.get(header_bytes + 2..)?.first_chunk()?;
+    Some(u16::from_be_bytes(*port))
 }
 
 /// Forwards packets between the devices.
@@ -280,8 +294,12 @@ impl Switch {
             sniffer.matches += usize::from(is_match);
         }
         let faults = self.links.0.lock().unwrap()[from][to];
-        let is_lost =
-            faults.is_partitioned || self.random_below(1000) < faults.packet_loss_permille;
+        let is_blocked = faults
+            .blocked_port
+            .is_some_and(|port| destination_port(packet) == Some(port));
+        let is_lost = faults.is_partitioned
+            || is_blocked
+            || self.random_below(1000) < faults.packet_loss_permille;
         if is_lost || self.in_flight.len() >= DELAYED_PACKETS_MAX {
             return;
         }
