@@ -35,7 +35,7 @@ fn git_commit() -> Option<String> {
     if env::var("PROFILE").ok()? != "release" || !Path::new(".git").exists() {
         return None;
     }
-    for path in ["src", "crates", "Cargo.toml", "Cargo.lock"] {
+    for path in ["src", "Cargo.toml", "Cargo.lock"] {
         // Cargo treats a missing path as changed on every build.
         if Path::new(path).exists() {
             println!("cargo:rerun-if-changed={path}");

@@ -40,7 +40,7 @@ where
         let store = LogStore::open(log, votes, proposals.clone(), false).await;
         let store =
             store.map_err(|error| StorageError::read_logs(BoxedErrorSource::from_error(&error)))?;
-        let machine = StateMachine::open(applier, proposals);
+        let machine = StateMachine::open(applier, proposals, store.clone());
         let machine = machine.map_err(|error| {
             StorageError::read_state_machine(BoxedErrorSource::from_error(&error))
         })?;

@@ -47,6 +47,7 @@ mod member;
 mod network;
 mod peers;
 mod pending_io;
+mod prefetch;
 #[cfg(feature = "sim")]
 pub mod probe;
 mod proposals;
@@ -72,9 +73,3 @@ pub use network::{
     Architecture, CallError, CheckpointProgress, ConnectError, PeerAuthSettings, PeerCall,
     PeerConnection, PeerHandler, Transport, TransportCounters, TransportOptions, response,
 };
-
-/// Allocates the lookup tables that openraft's histograms share, once per process. They take 26 MB in a build that
-/// lacks the `[patch]` in `Cargo.toml`; with the patch, nothing is allocated.
-pub fn allocate_histogram_tables() {
-    drop(base2histogram::Histogram::<()>::new());
-}

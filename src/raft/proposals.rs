@@ -6,10 +6,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 use super::applier::Applier;
 use super::fast_path::FastPath;
+use super::prefetch::Prefetch;
 use super::types::LogId;
 use crate::base::error::Unavailable;
 use crate::storage::log::Log;
@@ -28,6 +30,7 @@ pub(super) struct Proposals {
     /// to the applier.
     is_submitting: Cell<bool>,
     pub(super) fast_path: FastPath,
+    pub(super) prefetch: Prefetch,
 }
 
 impl Proposals {
@@ -39,6 +42,7 @@ impl Proposals {
             last_complete_entry: Cell::new(None),
             is_submitting: Cell::new(false),
             fast_path: FastPath::default(),
+            prefetch: Prefetch::default(),
         })
     }
 
@@ -49,6 +53,13 @@ impl Proposals {
     /// Records that the proposal `tag` is committed at `index` and about to be applied.
     pub(super) fn record_commit(&self, index: u64, tag: u64) {
         self.committed_tags.borrow_mut().push_back((index, tag));
+    }
+
+    /// The indexes in `range` of the local proposals that are committed and not applied yet.
+    pub(super) fn committed_indexes(&self, range: &Range<u64>) -> Vec<u64> {
+        let committed = self.committed_tags.borrow();
+        let indexes = committed.iter().map(|(index, _)| *index);
+        indexes.filter(|index| range.contains(index)).collect()
     }
 
     /// Takes the tag of the local proposal at `index`. Must be called with increasing indexes.

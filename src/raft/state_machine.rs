@@ -8,24 +8,27 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use futures::stream::{Stream, StreamExt, TryStreamExt};
-use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
-use openraft::{OptionalSend, RaftSnapshotBuilder};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
+use openraft::{LogIdOptionExt, OptionalSend, RaftSnapshotBuilder};
 
 use super::applier::{Applier, CheckpointChunks, CheckpointMeta};
 use super::codec;
 use super::decoder::{Committed, EntryDecoder};
+use super::prefetch::is_placeholder;
 use super::proposals::Proposals;
 use super::runtime::JoinError;
-use super::types::{Entry, LeaderId, LogId, Node, StoredMembership, TypeConfig};
+use super::store::LogStore;
+use super::types::{Entry, LeaderId, LogId, Membership, StoredMembership, TypeConfig};
 use crate::storage::log::Position;
 
-type RaftSnapshotMeta = SnapshotMeta<LeaderId, u64, Node>;
-type Checkpoint = Snapshot<LeaderId, u64, Node, CheckpointChunks>;
+type RaftSnapshotMeta = SnapshotMeta<LeaderId, Membership>;
+type Checkpoint = Snapshot<LeaderId, Membership, CheckpointChunks>;
 
 /// Adapts an [`Applier`] to openraft's state machine trait.
 pub(super) struct StateMachine {
     applier: Rc<dyn Applier>,
     proposals: Rc<Proposals>,
+    log: LogStore,
     last_applied: Option<LogId>,
     decoder: EntryDecoder,
 }
@@ -35,12 +38,17 @@ impl StateMachine {
     ///
     /// # Errors
     /// If the checkpoint's membership cannot be decoded.
-    pub(super) fn open(applier: Rc<dyn Applier>, proposals: Rc<Proposals>) -> io::Result<Self> {
+    pub(super) fn open(
+        applier: Rc<dyn Applier>,
+        proposals: Rc<Proposals>,
+        log: LogStore,
+    ) -> io::Result<Self> {
         let mut machine = StateMachine {
             last_applied: None,
             decoder: EntryDecoder::default(),
             applier,
             proposals,
+            log,
         };
         if let Some(checkpoint) = machine.applier.checkpoint() {
             machine.decoder = EntryDecoder::after_checkpoint(&checkpoint.membership)?;
@@ -51,6 +59,63 @@ impl StateMachine {
                 .set(machine.last_applied);
         }
         Ok(machine)
+    }
+
+    /// Reads and applies the entries up to and including `last`, to which `responder` belongs.
+    async fn apply_from_log(
+        &mut self,
+        last: u64,
+        mut responder: Option<ApplyResponder<TypeConfig>>,
+    ) -> io::Result<()> {
+        let mut range = self.last_applied.next_index()..last + 1;
+        while !range.is_empty() {
+            let (entries, rest) = self.log.read_to_apply(range).await?;
+            for entry in entries {
+                let responder = responder.take_if(|_| entry.log_id.index == last);
+                self.apply_next(entry, responder).await?;
+            }
+            range = rest;
+        }
+        Ok(())
+    }
+
+    /// Applies the next entry once the applier has capacity, and answers its proposer.
+    async fn apply_next(
+        &mut self,
+        entry: Entry,
+        responder: Option<ApplyResponder<TypeConfig>>,
+    ) -> io::Result<()> {
+        let log_id = entry.log_id;
+        if self.proposals.fast_path.skip_if_applied(log_id.index) {
+            self.last_applied = Some(log_id);
+            return Ok(());
+        }
+        while !self.applier.has_capacity() {
+            self.applier.wait_for_capacity().await?;
+        }
+        let tag = responder
+            .as_ref()
+            .and_then(|_| self.proposals.take_committed_tag(log_id.index));
+        let applied = catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry, tag)));
+        if let Err(panic) = applied {
+            let error = io::Error::other(JoinError::from_panic(panic).to_string());
+            self.proposals.poison(&error);
+            return Err(error);
+        }
+        if let Some(responder) = responder {
+            responder.send(());
+        }
+        if let Some(tag) = tag
+            && self
+                .decoder
+                .membership
+                .nodes()
+                .map(|(id, _)| *id)
+                .eq([log_id.leader_id.node_id])
+        {
+            self.proposals.fast_path.on_applied_by_openraft(log_id, tag);
+        }
+        Ok(())
     }
 
     fn apply_entry(&mut self, entry: Entry, tag: Option<u64>) {
@@ -84,35 +149,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let log_id = entry.log_id;
-            if self.proposals.fast_path.skip_if_applied(log_id.index) {
-                self.last_applied = Some(log_id);
-                continue;
-            }
-            while !self.applier.has_capacity() {
-                self.applier.wait_for_capacity().await?;
-            }
-            let tag = responder
-                .as_ref()
-                .and_then(|_| self.proposals.take_committed_tag(log_id.index));
-            let applied = catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry, tag)));
-            if let Err(panic) = applied {
-                let error = io::Error::other(JoinError::from_panic(panic).to_string());
-                self.proposals.poison(&error);
-                return Err(error);
-            }
-            if let Some(responder) = responder {
-                responder.send(());
-            }
-            if let Some(tag) = tag
-                && self
-                    .decoder
-                    .membership
-                    .nodes()
-                    .map(|(id, _)| *id)
-                    .eq([log_id.leader_id.node_id])
-            {
-                self.proposals.fast_path.on_applied_by_openraft(log_id, tag);
+            self.proposals.prefetch.remove(&entry);
+            match is_placeholder(&entry) {
+                true => self.apply_from_log(entry.log_id.index, responder).await?,
+                false => self.apply_next(entry, responder).await?,
             }
         }
         Ok(())

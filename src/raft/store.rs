@@ -10,6 +10,7 @@
 //! [`Group::wait_leader_and_recovered`]: super::Group::wait_leader_and_recovered
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
@@ -23,6 +24,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use super::applier::VoteStore;
 use super::codec;
 use super::pending_io::PendingIo;
+use super::prefetch::placeholder;
 use super::proposals::Proposals;
 use super::runtime;
 use super::types::{self, Entry, LogId, TypeConfig, Vote};
@@ -126,6 +128,34 @@ impl LogStore {
         let entries = records.into_iter().map(types::record_to_entry).collect();
         self.poison_on_error(entries)
     }
+
+    /// Reads about [`APPLY_READ_BYTES`] from the start of `range`. Returns those entries and the rest of the range.
+    pub(super) async fn read_to_apply(
+        &self,
+        range: Range<u64>,
+    ) -> io::Result<(Vec<Entry>, Range<u64>)> {
+        let entries = self.read_entries(range.clone(), APPLY_READ_BYTES).await?;
+        let rest = remaining_range(&entries, &range)?;
+        runtime::yield_if_needed().await;
+        Ok((entries, rest))
+    }
+
+    /// The entries that stand for `range` in an apply batch: a placeholder for its end and for each local proposal, and
+    /// the membership entries that a caller may wait for.
+    async fn placeholders(&self, range: &Range<u64>) -> io::Result<Vec<Entry>> {
+        let mut indexes = self.proposals.committed_indexes(range);
+        indexes.push(range.end - 1);
+        let memberships = self.proposals.prefetch.memberships(range);
+        let after_start = memberships.iter().filter(|index| **index > range.start);
+        indexes.extend(after_start.map(|index| index - 1));
+        let placeholders = indexes.into_iter().map(|index| (index, placeholder(index)));
+        let mut entries: BTreeMap<u64, Entry> = placeholders.collect();
+        for index in memberships {
+            let (read, _) = self.read_to_apply(index..index + 1).await?;
+            entries.extend(read.into_iter().map(|entry| (index, entry)));
+        }
+        Ok(entries.into_values().collect())
+    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -151,19 +181,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Returns no entries if `start` is purged. openraft may purge entries that an abandoned replication stream still
-    /// reads, and that stream would otherwise send later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.read_entries(start..end, REPLICATE_BYTES_MAX).await?;
-        let is_at_start = entries
-            .first()
-            .is_some_and(|entry| entry.log_id.index == start);
-        Ok(if is_at_start { entries } else { Vec::new() })
+        self.read_entries(start..end, REPLICATE_BYTES_MAX).await
     }
 
-    /// Reads in batches, because after a restart the range is the entire log. A gap is an error. So is a range past the
-    /// end of a failed log: a quorum may have committed the entries that this log could not store, and openraft treats
-    /// entries missing from the stream as applied.
+    /// Reads committed entries for the state machine, as far as [`Prefetch`](super::prefetch::Prefetch) has room. A gap
+    /// is an error. So is a range past the end of a failed log: a quorum may have committed the entries that this log
+    /// could not store, and openraft treats entries missing from the stream as applied.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -188,18 +212,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 if range.is_empty() {
                     return Ok(None);
                 }
-                let records = store.read_records(range.clone(), APPLY_READ_BYTES).await?;
-                let rest = remaining_range(&records, &range)?;
-                runtime::yield_if_needed().await;
-                Ok(Some((records, (store, rest))))
+                let (entries, rest) = match store.proposals.prefetch.is_full() {
+                    true => (store.placeholders(&range).await?, range.end..range.end),
+                    false => store.read_to_apply(range).await?,
+                };
+                Ok(Some((entries, (store, rest))))
             },
         );
         let read = slices
-            .map_ok(|records| stream::iter(records).map(types::record_to_entry))
+            .map_ok(|entries| stream::iter(entries).map(Ok))
             .try_flatten();
+        let prefetch = &self.proposals.prefetch;
         stream::iter(skipped.map(Ok))
             .chain(read)
             .chain(stream::iter(refused.map(Err)))
+            .inspect_ok(|entry| prefetch.add(entry))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -280,6 +307,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if self.is_witness {
                 types::strip_payload(&mut entry);
             }
+            self.proposals.prefetch.on_appended(&entry);
             entry
         });
         let records: Vec<Record> = entries.map(types::entry_to_record).collect();
@@ -355,15 +383,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// Returns the rest of `range` after `records`. Fails unless the records are contiguous from the start of `range`,
+/// Returns the rest of `range` after `entries`. Fails unless the entries are contiguous from the start of `range`,
 /// because openraft does not detect entries that are missing from a stream.
-fn remaining_range(records: &[Record], range: &Range<u64>) -> io::Result<Range<u64>> {
-    let indexes = records.iter().map(|record| record.position.index);
-    if records.is_empty() || !indexes.eq((range.start..range.end).take(records.len())) {
+fn remaining_range(entries: &[Entry], range: &Range<u64>) -> io::Result<Range<u64>> {
+    let indexes = entries.iter().map(|entry| entry.log_id.index);
+    if entries.is_empty() || !indexes.eq((range.start..range.end).take(entries.len())) {
         let text = format!("the log has a gap in {range:?}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
-    Ok(range.start + records.len() as u64..range.end)
+    Ok(range.start + entries.len() as u64..range.end)
 }
 
 fn to_half_open_range(range: &impl RangeBounds<u64>) -> Range<u64> {

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::{BoxedErrorSource, leader_id_adv};
-use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
-use openraft::{EntryPayload, RaftTypeConfig};
+use openraft::raft::{AppendError, AppendResult, ClientWriteResult};
+use openraft::{ChangeMembers, EntryPayload, RaftTypeConfig};
 
 use super::codec;
 use super::member::Member;
@@ -24,10 +24,10 @@ use crate::storage::log::{Position, Record};
 pub(super) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(super) type LogId = openraft::LogId<LeaderId>;
 pub(super) type Vote = openraft::Vote<LeaderId>;
-pub(super) type Payload = EntryPayload<Proposal, u64, Node>;
+pub(super) type Payload = EntryPayload<Proposal, Membership>;
 pub(super) type Entry = openraft::Entry<LeaderId, Payload>;
 pub(super) type Membership = openraft::Membership<u64, Node>;
-pub(super) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Node>;
+pub(super) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 
 /// The record kind of a blank (no-op) entry, which a new leader appends first.
 pub(super) const KIND_BLANK: u8 = 0;
@@ -89,12 +89,35 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, Node>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = Glommio;
     type Responder<T: 'static> = ProposalResponder;
     type Batch<T: 'static> = Vec<T>;
     type ErrorSource = BoxedErrorSource;
+}
+
+/// A follower's response to an append, as it travels between nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendResponse {
+    Success,
+    /// Only the entries up to this one were accepted.
+    PartialSuccess(Option<LogId>),
+    /// The follower's log lacks the entry before the request's entries.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_last) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
 }
 
 /// An opaque payload that is proposed for the log.

@@ -31,17 +31,17 @@ use std::io;
 
 use bytes::{BufMut, Bytes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::SnapshotMeta;
 
 use super::codec::{self, FieldReader};
-use super::types::{self, Entry, LeaderId, LogId, Node, TypeConfig, Vote};
+use super::types::{self, AppendResponse, Entry, LeaderId, LogId, Membership, TypeConfig, Vote};
 use crate::storage::log::{Position, Record};
 
 /// A checkpoint's last log id and membership. A checkpoint is what openraft calls a snapshot.
-pub(super) type WireCheckpointMeta = SnapshotMeta<LeaderId, u64, Node>;
+pub(super) type WireCheckpointMeta = SnapshotMeta<LeaderId, Membership>;
 
 fn put_log_id(out: &mut Vec<u8>, id: LogId) {
     out.put_u64_le(id.leader_id.term);
@@ -159,15 +159,15 @@ fn read_entry(fields: &mut FieldReader, bytes: &Bytes, id: LogId) -> io::Result<
     })
 }
 
-pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesResponse<TypeConfig>) {
+pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendResponse) {
     match response {
-        AppendEntriesResponse::Success => out.put_u8(0),
-        AppendEntriesResponse::PartialSuccess(id) => {
+        AppendResponse::Success => out.put_u8(0),
+        AppendResponse::PartialSuccess(id) => {
             out.put_u8(1);
             put_optional_log_id(out, *id);
         }
-        AppendEntriesResponse::Conflict => out.put_u8(2),
-        AppendEntriesResponse::HigherVote(vote) => {
+        AppendResponse::Conflict => out.put_u8(2),
+        AppendResponse::HigherVote(vote) => {
             out.put_u8(3);
             put_vote(out, vote);
         }
@@ -176,15 +176,13 @@ pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesRes
 
 /// # Errors
 /// `InvalidData` if the response is malformed.
-pub(super) fn decode_append_response(
-    bytes: &[u8],
-) -> io::Result<AppendEntriesResponse<TypeConfig>> {
+pub(super) fn decode_append_response(bytes: &[u8]) -> io::Result<AppendResponse> {
     let mut fields = FieldReader::new(bytes, "append reply");
     let response = match fields.u8()? {
-        0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(read_optional_log_id(&mut fields)?),
-        2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(read_vote(&mut fields)?),
+        0 => AppendResponse::Success,
+        1 => AppendResponse::PartialSuccess(read_optional_log_id(&mut fields)?),
+        2 => AppendResponse::Conflict,
+        3 => AppendResponse::HigherVote(read_vote(&mut fields)?),
         _ => return Err(fields.invalid_data_error()),
     };
     fields.expect_end()?;
@@ -194,7 +192,7 @@ pub(super) fn decode_append_response(
 pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_optional_log_id(out, request.last_log_id);
-    out.put_u8(request.leadership_transfer.into());
+    out.put_u8(request.leadership_transfer_from.is_some().into());
 }
 
 /// # Errors
@@ -202,7 +200,14 @@ pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<TypeConf
 pub(super) fn decode_vote_request(bytes: &[u8]) -> io::Result<VoteRequest<TypeConfig>> {
     let mut fields = FieldReader::new(bytes, "vote request");
     let mut request = VoteRequest::new(read_vote(&mut fields)?, read_optional_log_id(&mut fields)?);
-    request.leadership_transfer = fields.flag()?;
+    if fields.flag()? {
+        // The target of a transfer campaigns only once it has the leader's whole log, which ends with an entry of that
+        // leader. A voter that follows another leader keeps its lease.
+        request.leadership_transfer_from = request.last_log_id.map(|last| Vote {
+            leader_id: last.leader_id,
+            committed: true,
+        });
+    }
     fields.expect_end()?;
     Ok(request)
 }

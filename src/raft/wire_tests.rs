@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use super::*;
 use crate::raft::Member;
-use crate::raft::types::{Membership, Proposal, StoredMembership};
+use crate::raft::types::{Membership, Node, Proposal, StoredMembership};
 
 fn leader(term: u64) -> LeaderId {
     LeaderId { term, node_id: 3 }
@@ -80,7 +80,7 @@ fn message_cases() -> Vec<MessageCase> {
         ),
         (
             encoded(|out| {
-                let response = AppendEntriesResponse::PartialSuccess(Some(id(1, 2)));
+                let response = AppendResponse::PartialSuccess(Some(id(1, 2)));
                 put_append_response(out, &response);
             }),
             |bytes| decode_append_response(bytes).is_ok(),
@@ -134,8 +134,9 @@ fn requests_round_trip() {
     assert_eq!(read.leader_commit, request.leader_commit);
     assert_eq!(read.entries, request.entries);
 
-    let mut request = VoteRequest::<TypeConfig>::new(committed_vote(), None);
-    request.leadership_transfer = true;
+    let last = id(3, 4);
+    let mut request = VoteRequest::<TypeConfig>::new(Vote::new(4, 9), Some(last));
+    request.leadership_transfer_from = Some(Vote::new_committed(3, last.leader_id.node_id));
     assert_eq!(
         decode_vote_request(&encoded(|out| put_vote_request(out, &request))).unwrap(),
         request
@@ -160,11 +161,11 @@ fn requests_round_trip() {
 #[test]
 fn responses_round_trip() {
     for response in [
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::PartialSuccess(None),
-        AppendEntriesResponse::PartialSuccess(Some(id(4, u64::MAX))),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(committed_vote()),
+        AppendResponse::Success,
+        AppendResponse::PartialSuccess(None),
+        AppendResponse::PartialSuccess(Some(id(4, u64::MAX))),
+        AppendResponse::Conflict,
+        AppendResponse::HigherVote(committed_vote()),
     ] {
         let bytes = encoded(|out| put_append_response(out, &response));
         assert_eq!(decode_append_response(&bytes).unwrap(), response);

@@ -26,15 +26,6 @@ pub fn allocated_bytes() -> Option<u64> {
     (bytes > 0).then_some(bytes as u64)
 }
 
-/// Runs `allocate` and excludes its memory, which must never be freed, from [`allocated_bytes`]. Call it before other
-/// threads start.
-pub fn allocate_uncounted(allocate: impl FnOnce()) {
-    let before = (ALLOCATED_BYTES.load(Relaxed), UNFLUSHED_BYTES.get());
-    allocate();
-    ALLOCATED_BYTES.store(before.0, Relaxed);
-    UNFLUSHED_BYTES.set(before.1);
-}
-
 /// Wraps an allocator and counts the allocated bytes, each allocation rounded up to its size class
 /// ([`round_up_to_size_class`]). Install it as the global allocator:
 ///

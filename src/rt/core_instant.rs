@@ -34,6 +34,22 @@ impl CoreInstant {
     pub fn elapsed(&self) -> Duration {
         CoreInstant::now() - *self
     }
+
+    /// The instant `duration` later, unless that overflows.
+    pub fn checked_add(&self, duration: Duration) -> Option<CoreInstant> {
+        Some(CoreInstant {
+            real: self.real.checked_add(duration)?,
+            core_time: self.core_time.checked_add(duration)?,
+        })
+    }
+
+    /// The instant `duration` earlier, unless that overflows.
+    pub fn checked_sub(&self, duration: Duration) -> Option<CoreInstant> {
+        Some(CoreInstant {
+            real: self.real.checked_sub(duration)?,
+            core_time: self.core_time.checked_sub(duration)?,
+        })
+    }
 }
 
 impl PartialEq for CoreInstant {

@@ -6,6 +6,13 @@ use super::APPLY_READ_BYTES;
 /// during the next read.
 pub const APPLY_BACKLOG_BYTES_MAX: usize = APPLY_READ_BYTES;
 
+/// The bytes of committed entries that openraft may read ahead of the state machine. One read may exceed it.
+pub const APPLY_PREFETCH_BYTES: usize = if cfg!(feature = "sim") {
+    256
+} else {
+    APPLY_READ_BYTES / 4
+};
+
 /// The bytes that each entry adds to the backlog's size besides its payload. They account for the message that hands
 /// the entry to the shards, and for a queue slot on each shard.
 pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;

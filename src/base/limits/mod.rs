@@ -427,11 +427,6 @@ pub const REPLICATE_ENTRIES_MAX: u64 = 128;
 /// the rest of the queue is for peer requests, reads and administrative commands.
 pub const PROPOSALS_QUEUED_MAX: u64 = 4096;
 
-/// The capacity of openraft's notification queue, which carries timer ticks and the completions of disk writes, peer
-/// RPCs and applies. It is effectively unbounded, because openraft's main task both reads this queue and sends to it,
-/// and would deadlock on a full one. Ticks stop while that task is stuck on the disk (`raft/group/watch.rs`).
-pub const RAFT_NOTIFICATIONS_QUEUED_MAX: u64 = u64::MAX;
-
 /// The capacity of openraft's queue of apply requests for the state machine. Each is a range of committed log indexes,
 /// without payloads. A full queue stops heartbeats and votes, so it must be long enough to absorb back-pressure from
 /// the shards.

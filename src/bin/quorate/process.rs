@@ -81,7 +81,6 @@ fn report_fatal_error(error: &Fatal) -> ExitCode {
 fn run(config: Config) -> Result<(), Fatal> {
     Logging::install(&config)?.make_global();
     lsm::install_panic_hook();
-    rt::allocator::allocate_uncounted(quorate::raft::allocate_histogram_tables);
     let listening = Listening::of(&config)?;
     let http = http::Server::of(&config)?;
     let (layout, cpus) = embed::placement::of_server(&config);

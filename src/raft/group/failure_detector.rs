@@ -245,8 +245,8 @@ impl Group {
         if request.last_log_id >= self.log_end().map(LogId::from) {
             self.record_candidate(RUNNING_CANDIDATE);
         }
-        // The flag has no other effect than to skip the lease check.
-        request.leadership_transfer = true;
+        // Its only effect is that openraft ignores the lease of this one leader.
+        request.leadership_transfer_from = Some(leader);
         let response = self
             .vote_early(leader, self.raft.core().vote(request))
             .await;

@@ -46,8 +46,7 @@ impl Group {
         } else {
             snapshot
         };
-        let last = meta.last_log_id;
-        if wanted && let Some(last) = last {
+        if wanted && let Some(last) = meta.last_log_id {
             self.truncate_conflicting_entries(vote, last).await?;
         }
         let checkpoint = Snapshot { meta, snapshot };
@@ -66,14 +65,6 @@ impl Group {
             .await;
         let response = installed.map_err(to_io_error)?;
         check_may_reveal_vote(vote, response.vote)?;
-        // openraft responds immediately if it knows the checkpoint's entries to be committed, even while they are still
-        // being written to the log. The leader would then wrongly count this node as having stored them, for writes at
-        // durability `all` and for `WAIT`.
-        if response.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
-            return Err(io::Error::other(
-                "the checkpoint's entries are not durable yet",
-            ));
-        }
         Ok(response)
     }
 
@@ -94,17 +85,10 @@ impl Group {
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            self.raft
-                .core()
-                .append_entries(probe)
-                .await
-                .map_err(to_io_error)?;
+            let response = self.raft.core().append_entries(probe).await;
+            // openraft truncates the log when it rejects the probe.
+            let _conflict = response.map_err(to_io_error)?;
         }
         Ok(())
-    }
-
-    fn is_durable(&self, committed: LogId) -> bool {
-        let synced = self.log.upgrade().map(|log| log.synced_index());
-        synced >= Some(committed.index) || self.is_in_checkpoint(committed)
     }
 }

@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::metrics::RaftMetrics;
-use openraft::{AsyncRuntime, ChangeMembers};
+use openraft::raft::{ClientWriteResponse, Precondition};
+use openraft::{ChangeMembers, EntryPayload};
 
 use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{LEARNER_CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::net::resp::{self, Failure};
 use crate::raft::peers::SendWatermark;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{self, Node, StoredMembership, TypeConfig};
+use crate::raft::types::{self, Membership, Node, StoredMembership, TypeConfig};
 
 use super::vote_state::MembershipChangeGuard;
 use super::{Group, Member};
@@ -74,6 +75,7 @@ pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, MembershipChang
 }
 
 type MembershipChanges = ChangeMembers<u64, Node>;
+type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 /// Returns an error message if more than half of `voters` are witnesses (voters that store no data).
 pub fn witness_ratio_error(voters: &[Member]) -> Option<String> {
@@ -106,6 +108,9 @@ impl Group {
             }
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                 invalid("this node is not among the initial voters")
+            }
+            Err(RaftError::APIError(InitializeError::InvalidMembership(error))) => {
+                invalid(error.to_string())
             }
             Err(RaftError::Fatal(fatal)) => Err(self.map_fatal(&fatal).into()),
         }
@@ -189,9 +194,7 @@ impl Group {
         check_not_leaving(&members, id)?;
         let voters: BTreeSet<u64> = members.voter_ids().chain([id]).collect();
         check_witness_ratio(&members, &voters)?;
-        self.require_reachable_quorum(voters).await?;
-        self.commit_membership_change(MembershipChanges::AddVoterIds([id].into()))
-            .await
+        self.change_voters(&members, voters).await
     }
 
     /// Demotes a voter to a learner. Does nothing to a learner. The leader transfers leadership instead of demoting
@@ -310,9 +313,7 @@ impl Group {
             let (leader, address) = (next.id, next.address);
             return Err(Unavailable::NotLeader { leader, address }.into());
         }
-        self.require_reachable_quorum(rest).await?;
-        self.commit_membership_change(MembershipChanges::RemoveVoters([id].into()))
-            .await
+        self.change_voters(&members, rest).await
     }
 
     pub(super) fn current_membership(&self) -> Arc<StoredMembership> {
@@ -371,21 +372,62 @@ impl Group {
         committed.ok_or(Unavailable::Uncertain.into())
     }
 
-    /// Commits a change, through a joint configuration if the voters change.
+    /// Replaces the voters of `members`, through a joint configuration. openraft by itself would change one voter in a
+    /// single step, which a quorum of the new voters alone can commit.
+    async fn change_voters(
+        &self,
+        members: &StoredMembership,
+        voters: BTreeSet<u64>,
+    ) -> Result<(), MembershipChangeError> {
+        self.require_reachable_quorum(voters.clone()).await?;
+        let nodes = members.nodes().map(|(id, node)| (*id, node.clone()));
+        let nodes: BTreeMap<u64, Node> = nodes.collect();
+        let joint = Membership::new(vec![members.voter_ids().collect(), voters], nodes);
+        let joint = joint.or_else(|error| invalid(error.to_string()))?;
+        let is_unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: *members.log_id(),
+        };
+        let append = async {
+            let raft = self.raft.core();
+            raft.append_membership(joint, EntryPayload::Blank, [is_unchanged])
+                .await
+        };
+        self.commit_membership_entry(append).await?;
+        let left = self.leave_joint_configuration().await;
+        left.map_err(|_| Unavailable::Uncertain.into())
+    }
+
+    /// Commits a change that takes a single entry.
     pub(super) async fn commit_membership_change(
         &self,
         changes: MembershipChanges,
     ) -> Result<(), MembershipChangeError> {
+        let change = async { self.raft.core().change_membership(changes, true).await };
+        self.commit_membership_entry(change).await
+    }
+
+    /// Runs `request` once this leader has committed an entry of its own. Before that, openraft would reject it.
+    async fn commit_membership_entry(
+        &self,
+        request: impl Future<Output = Result<ClientWriteResponse<TypeConfig>, WriteError>>,
+    ) -> Result<(), MembershipChangeError> {
+        let deadline = Instant::now() + Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
+        let is_established = |current: &RaftMetrics<TypeConfig>| {
+            let own = (current.current_term, current.id);
+            let author = current.local_committed.map(|id| id.leader_id);
+            let has_committed = author.is_some_and(|id| (id.term, id.node_id) == own);
+            (has_committed || !current.state.is_leader()).then_some(())
+        };
+        let established = self.wait_for_metrics(deadline, is_established).await?;
+        established.ok_or(Unavailable::NoLeader)?;
         let before = *self.current_membership().log_id();
-        let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
-        let change = self.raft.core().change_membership(changes, true);
-        let rejection = match Glommio::timeout(timeout, change).await {
+        let rejection = match Glommio::with_deadline(deadline, request).await {
             Ok(Ok(_committed)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => map_write_error(&error),
             Ok(Err(RaftError::Fatal(fatal))) => self.map_fatal(&fatal).into(),
             Err(_elapsed) => Unavailable::Uncertain.into(),
         };
-        // The joint configuration may have been logged even though the second step failed.
+        // The entry may have been logged even though the request failed.
         if *self.current_membership().log_id() == before {
             return Err(rejection);
         }
@@ -397,8 +439,12 @@ fn map_write_error(error: &ClientWriteError<TypeConfig>) -> MembershipChangeErro
     match error {
         ClientWriteError::ForwardToLeader(forward) => types::not_leader_error(forward).into(),
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain.into(),
-        ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+        | ClientWriteError::PreconditionFailed(_) => {
             Unavailable::Busy("another membership change is in progress").into()
+        }
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => {
+            Unavailable::NoLeader.into()
         }
         other => MembershipChangeError::Invalid(other.to_string()),
     }

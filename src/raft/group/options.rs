@@ -7,10 +7,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::Member;
 use crate::base::error::Fatal;
-use crate::base::limits::{
-    PROPOSALS_QUEUED_MAX, RAFT_NOTIFICATIONS_QUEUED_MAX, REPLICATE_ENTRIES_MAX,
-    STATE_MACHINE_QUEUED_MAX,
-};
+use crate::base::limits::{PROPOSALS_QUEUED_MAX, REPLICATE_ENTRIES_MAX, STATE_MACHINE_QUEUED_MAX};
 
 /// The options for starting a group member.
 #[derive(Debug, Clone)]
@@ -21,7 +18,7 @@ pub struct GroupOptions {
     /// the node waits for a leader to add it, or for [`initialize`](super::Group::initialize).
     pub initial_voters: Vec<Member>,
     /// The leader's heartbeat interval. It must exceed the round-trip time, because an ack is ignored if it arrives
-    /// after the next heartbeat is due. openraft's timer ticks five times per interval, except in a single-node group.
+    /// after the next heartbeat is due.
     pub heartbeat_ms: u64,
     /// Bounds of the election timeout. The upper bound is also the leader's lease, and how long a leader remains leader
     /// without responses from a quorum.
@@ -63,7 +60,8 @@ impl GroupOptions {
         let config = Config {
             cluster_name: "quorate".to_string(),
             heartbeat_interval: self.heartbeat_ms,
-            heartbeat_min_interval: Some(self.heartbeat_ms),
+            // A recent append replaces a heartbeat. With a whole interval, one heartbeat could replace the next.
+            heartbeat_min_interval: Some(self.heartbeat_ms * 9 / 10),
             election_timeout_min: self.election_ms_min,
             election_timeout_max: self.election_ms_max,
             enable_elect: may_campaign,
@@ -76,7 +74,7 @@ impl GroupOptions {
             // sends them again; until then that node must not vote, see `set_may_vote`.
             allow_log_reversion: Some(true),
             // Keep the backoff short, so that replication resumes soon after a follower becomes reachable again.
-            backoff: self.backoff(),
+            backoff: Some(self.backoff()),
             // The node triggers checkpoints (Raft snapshots) itself, based on log growth and elapsed time.
             snapshot_policy: SnapshotPolicy::Never,
             // The log is purged explicitly; see `retention`.
@@ -85,8 +83,7 @@ impl GroupOptions {
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
             // One batch of openraft's core task must have room for the whole proposal queue, plus the message that the
             // task has already dequeued, so that the fragments of a large proposal are accepted or rejected together.
-            api_batch_capacity: PROPOSALS_QUEUED_MAX + 1,
-            notification_channel_size: Some(RAFT_NOTIFICATIONS_QUEUED_MAX),
+            api_batch_capacity: Some(PROPOSALS_QUEUED_MAX + 1),
             state_machine_channel_size: Some(STATE_MACHINE_QUEUED_MAX),
             ..Config::default()
         };

@@ -134,9 +134,9 @@ impl Group {
         }
     }
 
-    /// Confirms leadership with a quorum. openraft sends the heartbeats, but may consider the confirmation complete too
-    /// early, so the result is checked against the [`AckTracker`]. If openraft was right, the acks are already recorded
-    /// and the check does not wait.
+    /// Confirms leadership with a quorum. openraft sends the heartbeats, but orders appends by a clock that can pause,
+    /// so its result is checked against the [`AckTracker`]. If openraft was right, the acks are already recorded and
+    /// the check does not wait.
     ///
     /// If a quorum accepts requests that this leader sent after the call, no other leader was elected before the call.
     ///
@@ -150,12 +150,29 @@ impl Group {
         }
         let mark = self.vote_state.acks.send_watermark();
         let deadline = Instant::now() + self.lease();
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses)
+            && let Some(index) = self.read_index_after_any_ack(deadline).await
+        {
+            return Ok(index);
+        }
         let index = self.openraft_read_index(ReadPolicy::ReadIndex).await?;
         if !self.has_quorum_acked_after_mark(mark) {
             let confirmed = Glommio::with_deadline(deadline, self.wait_for_quorum_ack(mark));
             confirmed.await.unwrap_or(Err(Unavailable::NoLeader))?;
         }
         Ok(index)
+    }
+
+    /// The simulator's injected bug: the next ack confirms the read, whenever its append was sent.
+    #[cfg(feature = "sim")]
+    async fn read_index_after_any_ack(&self, deadline: Instant) -> Option<u64> {
+        let committed = self.raft.metrics().borrow_watched().local_committed?;
+        (self.is_leader() && committed.leader_id.term == self.leadership().term).then_some(())?;
+        let mut updates = self.vote_state.acks.subscribe();
+        self.raft.core().trigger().heartbeat().await.ok()?;
+        let acked = Glommio::with_deadline(deadline, updates.next()).await;
+        acked.is_ok().then_some(committed.index)
     }
 
     async fn wait_for_quorum_ack(&self, mark: SendWatermark) -> Result<(), Unavailable> {
@@ -175,10 +192,6 @@ impl Group {
 
     /// Whether a quorum has acknowledged requests sent after `mark`.
     fn has_quorum_acked_after_mark(&self, mark: SendWatermark) -> bool {
-        #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
-            return true;
-        }
         let acks = &self.vote_state.acks;
         self.is_quorum(|voter| acks.has_acked_after(voter, mark))
     }
@@ -194,7 +207,7 @@ impl Group {
         !configs.is_empty() && configs.iter().all(is_quorum)
     }
 
-    pub(super) fn started_transfer_this_term(&self) -> bool {
+    fn started_transfer_this_term(&self) -> bool {
         self.vote_state.last_transfer_term.get() == self.status().term
     }
 

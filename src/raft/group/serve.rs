@@ -6,12 +6,11 @@ use std::time::Instant;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use crate::raft::lineage::check_may_reveal_vote;
-use crate::raft::types::{LogId, TypeConfig, Vote};
+use crate::raft::types::{AppendResponse, LogId, TypeConfig, Vote};
 
 use super::Group;
 use super::split::FORK_POLL_INTERVAL;
@@ -21,7 +20,7 @@ impl Group {
     pub(in crate::raft) async fn handle_append(
         &self,
         mut request: AppendEntriesRequest<TypeConfig>,
-    ) -> io::Result<AppendEntriesResponse<TypeConfig>> {
+    ) -> io::Result<AppendResponse> {
         let vote = request.vote;
         // openraft records the commit index even of a request that it rejects. If a group split has moved this node to
         // a new Raft group, a request from the old group would thus set the new group's commit index.
@@ -41,23 +40,21 @@ impl Group {
             .core()
             .append_entries(self.withhold_commit_index_if_lagging(request))
             .await;
-        let response = response.map_err(to_io_error)?;
-        if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
+        let response = AppendResponse::from(response.map_err(to_io_error)?);
+        if let (AppendResponse::Success, Some(last)) = (&response, last) {
             #[cfg(feature = "sim")]
             crate::raft::probe::report_ack(vote, Some(last));
             self.assert_written(vote, last);
         }
         match response {
-            AppendEntriesResponse::HigherVote(local_vote) => {
-                check_may_reveal_vote(vote, local_vote)?
-            }
+            AppendResponse::HigherVote(local_vote) => check_may_reveal_vote(vote, local_vote)?,
             _ => self.record_leader_contact(),
         }
-        if stopped_at.is_some() && matches!(response, AppendEntriesResponse::Success) {
+        if stopped_at.is_some() && matches!(response, AppendResponse::Success) {
             // Delay the response: until the split is committed, the leader keeps resending the entries that
             // `truncate_at_split` removed, without any pause of its own.
             crate::rt::sleep(FORK_POLL_INTERVAL).await;
-            return Ok(AppendEntriesResponse::PartialSuccess(stopped_at));
+            return Ok(AppendResponse::PartialSuccess(stopped_at));
         }
         Ok(response)
     }
@@ -95,7 +92,7 @@ impl Group {
         );
     }
 
-    pub(super) fn is_in_checkpoint(&self, id: LogId) -> bool {
+    fn is_in_checkpoint(&self, id: LogId) -> bool {
         let checkpoint = self.applier.checkpoint();
         checkpoint.is_some_and(|meta| meta.position.index >= id.index)
     }

@@ -17,9 +17,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::{AsyncRuntime, ChangeMembers, EntryPayload};
 
 use crate::raft::lineage::{self, SplitTarget, epoch_of, group_of};
@@ -267,8 +265,7 @@ impl Group {
             entries: vec![fork],
             leader_commit: Some(split),
         };
-        let response = self.raft.core().append_entries(request).await.ok()?;
-        matches!(response, AppendEntriesResponse::Success).then_some(())?;
+        self.raft.core().append_entries(request).await.ok()?.ok()?;
         if first != *self.raft.node_id() || self.vote_state.is_voting() {
             let transfer = TransferLeaderRequest::new(vote, first, Some(id));
             self.raft

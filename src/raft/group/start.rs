@@ -6,7 +6,7 @@ use std::io;
 use std::rc::Rc;
 
 use futures::channel::oneshot;
-use openraft::errors::Fatal as RaftFatal;
+use openraft::errors::{Fatal as RaftFatal, RaftError};
 use openraft::{AsyncRuntime, EntryPayload, Raft};
 
 use crate::base::error::Fatal;
@@ -55,7 +55,7 @@ impl Group {
             let written = write_membership(&*log, first, &options.initial_voters).await;
             written.map_err(|error| Fatal::Setup(format!("cannot write the log: {error}")))?;
         }
-        let machine = StateMachine::open(applier.clone(), proposals.clone())
+        let machine = StateMachine::open(applier.clone(), proposals.clone(), store.clone())
             .map_err(|error| corruption_error("the checkpoint's membership", &error))?;
 
         let has_voted = store.vote().is_some();
@@ -73,7 +73,7 @@ impl Group {
         let (log, pending_io) = (Rc::downgrade(&log), store.pending_io());
         let raft = Raft::new(options.node_id, config, network, store, machine).await;
         let raft = raft.map_err(|fatal| match fatal {
-            RaftFatal::StorageError(error) => corruption_error("the log", &error),
+            RaftError::Fatal(RaftFatal::StorageError(error)) => corruption_error("the log", &error),
             other => Fatal::Setup(format!("cannot start raft: {other}")),
         })?;
         vote_state.in_sync.start(raft.metrics(), log.clone());

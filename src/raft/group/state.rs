@@ -156,7 +156,7 @@ impl Group {
             checkpoint_index: metrics.snapshot.map(|id| id.index),
             purged_index: metrics.purged.map(|id| id.index),
             voters: membership.voter_ids().map(member).collect(),
-            learners: membership.learner_ids().map(member).collect(),
+            learners: membership.non_write_voter_ids().map(member).collect(),
             members,
             has_quorum,
             is_voting,

@@ -1,21 +1,20 @@
 //! Leadership transfer.
 //!
-//! openraft sends the transfer request only once, and stops leading whatever the response. So the successor is first
-//! asked whether it would accept. A node declines if it has just restarted, because it may still be bound by a leader
-//! lease that it granted earlier, or if it is shutting down, because it would lead only briefly.
+//! openraft sends the transfer request only once, and stops serving whatever the response. If no successor has taken
+//! over after an election timeout, it campaigns. So the successor is first asked whether it would accept. A node
+//! declines if it has just restarted, because it may still be bound by a leader lease that it granted earlier, or if it
+//! is shutting down, because it would lead only briefly.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
-use openraft::raft::VoteRequest;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{LogId, TypeConfig, Vote};
+use crate::raft::types::TypeConfig;
 
 use super::followers::{is_reachable, last_acked, matched_log_id};
 use super::membership::{MembershipChangeError, invalid};
@@ -101,25 +100,6 @@ impl Group {
         }
         let reason = format!("node {to} has not become leader yet");
         Err(MembershipChangeError::Timeout(reason))
-    }
-
-    /// Steps down after a failed transfer. openraft never times out a transfer, so the leader would neither serve nor
-    /// campaign again. If the successor has died and the only other voter is a witness, which never leads, no other
-    /// node campaigns either. So this node votes in the next term for the nonexistent node 0. That does not block an
-    /// election in that term, because openraft lets a candidate with a higher node id override the vote.
-    pub(super) fn step_down_after_failed_transfer(&self) {
-        let has_failed =
-            self.started_transfer_this_term() && !self.vote_state.is_transferring.get();
-        if !has_failed || !self.is_leader() || self.pending_io.is_blocked() {
-            return;
-        }
-        let vote = Vote::new(self.vote_state.last_transfer_term.get() + 1, 0);
-        let request = VoteRequest::new(vote, self.log_end().map(LogId::from));
-        let raft = self.raft.clone();
-        // openraft rejects the vote while a lease is valid. The next call tries again.
-        drop(Glommio::spawn(
-            async move { raft.core().vote(request).await },
-        ));
     }
 
     /// Picks the successor: `to`, or the most up-to-date voter that is reachable and would accept leadership. Retries

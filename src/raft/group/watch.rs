@@ -3,11 +3,13 @@
 use std::pin::pin;
 
 use futures::future::{Either, select};
-use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::{AsyncRuntime, ServerState};
 
 use crate::raft::peers::MemberAddresses;
 use crate::raft::runtime::Glommio;
+use crate::raft::types::{LogId, TypeConfig, Vote};
 
 use super::Group;
 
@@ -27,11 +29,17 @@ impl Group {
 
     async fn watch(&self, addresses: &MemberAddresses) {
         let mut server = self.raft.server_metrics();
+        let mut handled = None;
         loop {
-            self.on_server_state_change(addresses);
-            // Poll as well: no metric signals an unfinished joint configuration or leadership transfer, or that
-            // openraft is blocked on the disk.
-            let changed = match self.is_in_committed_joint_configuration() || self.needs_ticks() {
+            // A follower's metrics also change with every append, which needs no reaction.
+            let current = Some(roles(&server.borrow_watched()));
+            let is_joint = self.is_in_committed_joint_configuration();
+            if current != handled || is_joint {
+                handled = current;
+                self.on_server_state_change(addresses);
+            }
+            // Poll as well: no metric signals that the change which began a joint configuration was abandoned.
+            let changed = match is_joint {
                 true => Glommio::timeout(self.lease(), server.changed()).await,
                 false => Ok(server.changed().await),
             };
@@ -54,16 +62,15 @@ impl Group {
         addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
         self.update_candidacy();
         self.fork_when_committed();
-        // Disable timer ticks while openraft is blocked on the disk, or they would pile up in its queue.
-        let ticks = self.needs_ticks() && !self.is_blocked_on_disk();
-        self.raft.runtime_config().tick(ticks);
+        // A group's only member needs no heartbeat timer, and sleeps while it is idle.
+        let has_peers = members.nodes().any(|(id, _)| id != self.raft.node_id());
+        self.raft.runtime_config().tick(has_peers);
         if self.is_in_committed_joint_configuration()
             && self.is_leader()
             && !self.vote_state.is_changing_membership()
         {
             self.complete_abandoned_membership_change();
         }
-        self.step_down_after_failed_transfer();
     }
 
     /// Completes a membership change that was interrupted in its joint configuration, such as by a change of leader.
@@ -87,20 +94,17 @@ impl Group {
         server.membership_config.get_joint_config().len() > 1
             && server.membership_config.log_id() == server.committed_membership_config.log_id()
     }
+}
 
-    /// Whether this node needs timer ticks, to send heartbeats or to campaign. A group's only member and a learner need
-    /// none: they only react to requests.
-    fn needs_ticks(&self) -> bool {
-        let server = self.raft.server_metrics();
-        let server = server.borrow_watched();
-        let (members, committed) = (
-            &server.membership_config,
-            &server.committed_membership_config,
-        );
-        let mut voters = members.voter_ids().chain(committed.voter_ids());
-        match server.state.is_leader() {
-            true => members.nodes().any(|(id, _)| *id != server.id),
-            false => voters.any(|voter| voter == server.id),
-        }
-    }
+/// What decides the members' roles: this node's state and vote, and the ids of the effective and committed memberships.
+fn roles(server: &RaftServerMetrics<TypeConfig>) -> (ServerState, Vote, [Option<LogId>; 2]) {
+    let memberships = [
+        &server.membership_config,
+        &server.committed_membership_config,
+    ];
+    (
+        server.state,
+        server.vote,
+        memberships.map(|one| *one.log_id()),
+    )
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, FutureExt, LocalBoxFuture, select};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 
 use super::channel::Channel;
 use super::connection::{Outbox, ReadError, Reader};
@@ -28,7 +28,7 @@ use crate::base::limits::{
     PEER_CONCURRENT_REQUEST_BYTES_MAX, PEER_CONCURRENT_REQUESTS_MAX, PEER_CONNECTIONS_MAX,
     PEER_HANDSHAKE_TIMEOUT_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
 };
-use crate::raft::types::{self, TypeConfig, Vote};
+use crate::raft::types::{self, AppendResponse, TypeConfig, Vote};
 use crate::raft::wire;
 use crate::rt;
 use crate::rt::net::{self, Listener, Stream};
@@ -487,7 +487,7 @@ async fn handle_append(
             rt::sleep(Duration::from_millis(1500)).await;
             drop(handlers.group.handle_append(request).await);
         });
-        let early = Ok::<_, std::convert::Infallible>(AppendEntriesResponse::Success);
+        let early = Ok::<_, std::convert::Infallible>(AppendResponse::Success);
         return encode_response(early, wire::put_append_response);
     }
     if !handlers.group.is_witness() && request.entries.iter().any(types::is_stripped) {
@@ -496,14 +496,14 @@ async fn handle_append(
         );
     }
     let response = handlers.group.handle_append(request).await;
-    if matches!(response, Ok(AppendEntriesResponse::Success)) {
+    if matches!(response, Ok(AppendResponse::Success)) {
         handlers.persisted_vote.set(Some(vote));
     }
     encode_response(response, wire::put_append_response)
 }
 
-/// Responds to a heartbeat as soon as openraft has accepted the leader's vote. openraft itself would respond only once
-/// all accepted entries are on disk, so a follower with a slow disk would look unreachable.
+/// Responds to a heartbeat as soon as openraft has accepted the leader's vote. openraft's own response waits behind
+/// the installation of a checkpoint, during which the follower would look unreachable.
 ///
 /// The early response is sent only if this node's log is not shorter than the leader assumes, and the vote is already
 /// on disk. The vote is known to be on disk once openraft has acknowledged an append that carried it.
@@ -517,7 +517,7 @@ async fn handle_heartbeat(
         && handlers.early_ack_index.get() == previous.map(|id| id.index)
     {
         handlers.group.record_leader_contact();
-        let success = Ok::<_, String>(AppendEntriesResponse::Success);
+        let success = Ok::<_, String>(AppendResponse::Success);
         return encode_response(success, wire::put_append_response);
     }
     if handlers.persisted_vote.get() != Some(vote) {
@@ -542,7 +542,7 @@ async fn handle_heartbeat(
             crate::raft::probe::report_ack(vote, None);
             handlers.group.record_leader_contact();
             encode_response(
-                Ok::<_, String>(AppendEntriesResponse::Success),
+                Ok::<_, String>(AppendResponse::Success),
                 wire::put_append_response,
             )
         }

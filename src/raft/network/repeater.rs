@@ -27,11 +27,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 
 use crate::base::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_TIMEOUT_MS, PEER_VOTE_BYTES_MAX};
 use crate::base::sync::Mutex;
-use crate::raft::types::Vote;
+use crate::raft::types::{AppendResponse, Vote};
 use crate::raft::wire;
 use crate::rt::{self, CoreInstant, net};
 
@@ -259,7 +259,7 @@ impl HeartbeatConnection {
             };
             let response = |frame: super::frame::Frame| {
                 let response = wire::decode_append_response(&frame.payload);
-                let is_higher = matches!(response, Ok(AppendEntriesResponse::HigherVote(_)));
+                let is_higher = matches!(response, Ok(AppendResponse::HigherVote(_)));
                 outvoted |= frame.kind == RESPONSE && is_higher;
             };
             let fed = self.deframer.feed(&buffer[..count], response);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 
 use super::connection_class::{ConnectionClass, RequestKind};
@@ -15,7 +15,7 @@ use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
 use crate::base::limits::{PEER_CONNECT_TIMEOUT_MS, PEER_EAGER_COMMIT_WINDOW_MS};
 use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{AppendResponse, TypeConfig, Vote};
 use crate::raft::wire;
 use crate::rt::net;
 
@@ -62,7 +62,7 @@ impl RaftTransport for Transport {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcFuture<AppendResponse> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append_request(out, &request);
         let kind = match self.0.waives_lease.get() {
@@ -82,7 +82,7 @@ impl RaftTransport for Transport {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcFuture<AppendResponse> {
         self.0.repeater.record_send(request.vote);
         let write = |out: &mut Vec<u8>| wire::put_append_request(out, &request);
         let kind = match self.0.waives_lease.get() {

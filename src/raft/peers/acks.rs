@@ -1,8 +1,8 @@
 //! Tracks the newest append (AppendEntries request) that each node has acknowledged, and when it was sent.
 //!
-//! Leases and ReadIndex rounds rely on this tracker, because openraft's own tracking is not exact enough; see
-//! [`AckTracker`]. A ReadIndex round compares the appends' sequence numbers instead of their send times, since two
-//! appends may be sent at the same instant.
+//! Leases and ReadIndex rounds rely on this tracker, because openraft's clock pauses while the event loop is stalled,
+//! and openraft does not know which appends ask for a lease. A ReadIndex round compares the appends' sequence numbers
+//! instead of their send times, since two appends may be sent at the same instant.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,11 +15,6 @@ use crate::raft::runtime::watch::{Receiver, Sender, Watch};
 
 /// Records the last append that each node accepted. The leader can conclude that the node had not voted in a later term
 /// when that append was sent, and that it votes for no other candidate for one lease period from that time.
-///
-/// openraft treats one response as the acknowledgement of every append in flight that ends at the same log entry. So it
-/// can count an append as acknowledged although that append never arrived. This happens to an empty append that
-/// announces a new commit index, if it is sent while the response to the previous append, which carried the last entry,
-/// is in flight.
 #[derive(Clone)]
 pub(in crate::raft) struct AckTracker(Rc<AckState>);
 

@@ -6,8 +6,7 @@ use std::rc::Rc;
 
 /// The addresses in the newest Raft membership, by node id. Clones share the same map.
 ///
-/// openraft reuses its network client for a node for as long as that node is a member. The address is therefore looked
-/// up for each request, in case it has changed.
+/// A client looks up its peer's address for each request, in case it has changed.
 #[derive(Clone, Default)]
 pub(in crate::raft) struct MemberAddresses(Rc<RefCell<HashMap<u64, String>>>);
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::{poll, stream};
 use openraft::AsyncRuntime;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 
 use crate::raft::runtime::Glommio;
 use crate::raft::tests::storage_contract::{entry, id};
 
 use super::*;
 
-type Response = AppendEntriesResponse<TypeConfig>;
+type Response = AppendResponse;
 
 /// A mock peer that responds to an append only when the test calls `respond`.
 #[derive(Default)]
@@ -96,38 +96,20 @@ fn append_responses_are_yielded_in_request_order() {
 }
 
 #[test]
-fn an_append_stream_ends_when_its_next_entries_are_purged() {
-    Glommio::run(async {
-        let (peers, mut client) = mock_peer_and_client().await;
-        let stuck = || AppendEntriesRequest {
-            entries: Vec::new(),
-            leader_commit: Some(id(1, 9)),
-            ..append_request(5)
-        };
-        let input = stream::iter([stuck(), stuck()]).chain(stream::pending());
-        let mut responses = client.stream_append(input, rpc_option()).await.unwrap();
-        assert!(poll!(responses.next()).is_pending());
-        peers.respond(0, Response::Success);
-        assert_eq!(responses.next().await.unwrap().unwrap(), Ok(Some(id(1, 4))));
-        assert!(matches!(
-            poll!(responses.next()),
-            std::task::Poll::Ready(None)
-        ));
-    });
-}
-
-#[test]
 fn a_rejected_append_ends_the_stream_and_does_not_count_as_an_ack() {
     Glommio::run(async {
         let higher = Vote::new(2, 3);
         for (response, expected) in [
             (
                 Response::Conflict,
-                Some(StreamAppendError::Conflict(id(1, 0))),
+                Some(AppendError::Conflict {
+                    log_id: id(1, 0),
+                    hint: None,
+                }),
             ),
             (
                 Response::HigherVote(higher),
-                Some(StreamAppendError::HigherVote(higher)),
+                Some(AppendError::HigherVote(higher)),
             ),
             // The peer acknowledges more than was sent.
             (Response::PartialSuccess(Some(id(1, 2))), None),

@@ -21,6 +21,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ use openraft::metrics::RaftMetrics;
 use crate::base::limits::{VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
-use crate::raft::types::{Node, TypeConfig};
+use crate::raft::types::{Node, TypeConfig, Vote};
 use crate::rt::CoreInstant;
 use crate::storage::log::Log;
 
@@ -46,6 +47,9 @@ pub(super) enum EntryCondition {
     /// The ack of the data voter with this node id may count toward committing the entry.
     MayCountAckOfVoter(u64),
 }
+
+/// Resolves once an [`EntryCondition`] holds, and fails if it never will.
+pub(super) type ConditionFuture = LocalBoxFuture<'static, io::Result<()>>;
 
 /// Tracks which voters are in sync. Clones share their state: the Raft group and each of the leader's replication
 /// pipelines hold one.
@@ -118,13 +122,15 @@ impl InSyncVoters {
         }
     }
 
-    /// Resolves once `condition` holds for the entry at `index`. Stays pending if this node is no longer leader.
+    /// Resolves once `condition` holds for the entry at `index`. Fails once this node no longer leads under `vote`,
+    /// because openraft polls a closed replication stream to its end.
     pub(super) fn wait_for_condition(
         &self,
         condition: EntryCondition,
+        vote: Vote,
         index: u64,
         peers: Rc<dyn RaftTransport>,
-    ) -> LocalBoxFuture<'static, ()> {
+    ) -> ConditionFuture {
         let shared = self.0.clone();
         Box::pin(async move {
             let since = CoreInstant::now();
@@ -135,6 +141,9 @@ impl InSyncVoters {
                 Glommio::sleep(shared.heartbeat_interval).await;
             };
             loop {
+                if has_stepped_down(&metrics.borrow_watched(), vote) {
+                    return Err(io::Error::other("this node is no longer the leader"));
+                }
                 if shared.is_condition_met(
                     &metrics.borrow_watched(),
                     condition,
@@ -147,25 +156,33 @@ impl InSyncVoters {
                 if let Ok(Err(_closed)) =
                     Glommio::timeout(shared.heartbeat_interval, metrics.changed()).await
                 {
-                    return std::future::pending().await;
+                    return Err(io::Error::other("the Raft group has stopped"));
                 }
             }
             if condition == EntryCondition::MaySendToWitness {
                 let committed = metrics.borrow_watched().local_committed;
                 let is_committed = committed.is_some_and(|id| id.index >= index);
-                shared.wait_until_durable(index, is_committed).await;
+                shared.wait_until_durable(index, is_committed).await?;
             }
+            Ok(())
         })
     }
 }
 
+/// Whether this node has stopped leading under `vote`. The metrics may not show yet that it has begun to.
+fn has_stepped_down(metrics: &RaftMetrics<TypeConfig>, vote: Vote) -> bool {
+    metrics.vote > vote || metrics.vote == vote && !metrics.state.is_leader()
+}
+
 impl InSyncState {
-    /// Resolves once the leader's log is durable up to `index`. Stays pending if the log fails or the entry is
-    /// truncated.
-    async fn wait_until_durable(&self, index: u64, is_committed: bool) {
+    /// Resolves once the leader's log is durable up to `index`.
+    ///
+    /// # Errors
+    /// If the log fails or the entry is truncated.
+    async fn wait_until_durable(&self, index: u64, is_committed: bool) -> io::Result<()> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::WitnessAheadOfDataNodes) {
-            return;
+            return Ok(());
         }
         let log = || self.log.borrow().as_ref().and_then(Weak::upgrade);
         // No client waits for the witness once the entry is committed, so delay the fsync to let it cover many entries.
@@ -175,7 +192,7 @@ impl InSyncState {
         while let Some(log) = log().filter(|log| log.last().is_some_and(|last| last.index >= index))
         {
             if log.synced_index() >= index {
-                return;
+                return Ok(());
             }
             // Recheck after a timeout: appends that need an fsync take priority over this explicit `sync`, and may
             // delay it, but they advance the durable index too.
@@ -183,7 +200,7 @@ impl InSyncState {
                 break;
             }
         }
-        std::future::pending().await
+        Err(io::Error::other("the entry cannot become durable"))
     }
 
     fn is_condition_met(

@@ -26,13 +26,13 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 
 use super::applier::CheckpointChunks;
-use super::types::{LeaderId, Node, TypeConfig, Vote};
+use super::types::{AppendResponse, LeaderId, Membership, Node, TypeConfig, Vote};
 use pipeline::Pipeline;
 
 pub(super) use acks::{AckTracker, SendWatermark};
@@ -40,7 +40,7 @@ pub(super) use addresses::MemberAddresses;
 pub(super) use in_sync::InSyncVoters;
 
 /// A checkpoint's metadata and content, as sent to a peer.
-pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, CheckpointChunks>;
+pub(super) type Checkpoint = Snapshot<LeaderId, Membership, CheckpointChunks>;
 
 /// Resolves to a peer's response, or to the error that prevented one.
 pub(super) type RpcFuture<T> = LocalBoxFuture<'static, io::Result<T>>;
@@ -52,7 +52,7 @@ pub(super) trait RaftTransport {
         &self,
         to: &Peer,
         _request: AppendEntriesRequest<TypeConfig>,
-    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcFuture<AppendResponse> {
         to.no_transport_error()
     }
 
@@ -62,7 +62,7 @@ pub(super) trait RaftTransport {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcFuture<AppendResponse> {
         self.append(to, request)
     }
 
@@ -181,8 +181,7 @@ impl RaftNetworkFactory<TypeConfig> for ClientFactory {
 }
 
 /// The responses to a stream of appends.
-type AppendResponses<'s> =
-    BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResponses<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// The transport and the shared replication state, as needed to send to one peer.
 #[derive(Clone)]
@@ -233,20 +232,22 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id);
         let response = self.context.peers.append(&self.peer(), request).await;
-        self.on_response(response)
+        pipeline::to_append_result(self.on_response(response)?, previous, last.or(previous))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
     {
-        let pipeline = Pipeline::new(self.context.clone(), self.peer(), input);
+        let pipeline = Pipeline::new(self.context.clone(), self.peer(), input, option.hard_ttl());
         Box::pin(async { Ok(pipeline.boxed_local()) })
     }
 

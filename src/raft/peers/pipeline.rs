@@ -8,28 +8,26 @@
 //! voter that stores no data, and an ack from a follower in the leader's zone (failure domain).
 
 use std::collections::VecDeque;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::AsyncRuntime;
 use openraft::errors::RPCError;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use crate::base::limits::{
     PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT, PEER_COMMIT_DELAY_MS,
     PEER_HELD_RESPONSES_MAX,
 };
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{self, LogId, TypeConfig};
+use crate::raft::types::{self, AppendResponse, LogId, TypeConfig, Vote};
 use crate::raft::wire;
 
 use super::acks::SentAppend;
-use super::in_sync::EntryCondition;
+use super::in_sync::{ConditionFuture, EntryCondition};
 use super::{Peer, PeerContext, RpcFuture, unreachable_error};
 
 /// The stream of responses to the appends of `input`, in order. It ends once the input has ended and all responses are
@@ -41,20 +39,19 @@ pub(super) struct Pipeline<S> {
     input: Option<S>,
     in_flight: VecDeque<InFlightAppend>,
     bytes_in_flight: usize,
-    /// Whether this pipeline carries a heartbeat. openraft passes a heartbeat as an input stream of exactly one item.
-    is_heartbeat: bool,
+    /// Set if this pipeline carries a heartbeat, which openraft passes as an input stream of exactly one item. openraft
+    /// sends no further heartbeat until this one has ended, and a follower may hold it for as long as its disk stalls.
+    heartbeat_timeout: Option<Duration>,
     /// The log id at which the last sent append ended; the outer `None` means that no append was sent yet.
     last_sent_id: Option<Option<LogId>>,
     delayed_commit_notice: Option<CommitNotice>,
     /// An append that must not be sent to a witness yet, and a future that resolves once it may be sent.
-    deferred_append: Option<(
-        AppendEntriesRequest<TypeConfig>,
-        LocalBoxFuture<'static, ()>,
-    )>,
-    /// The log ids of acks that are withheld from openraft until a voter in another zone has the entry.
-    withheld_acks: VecDeque<Option<LogId>>,
+    deferred_append: Option<(AppendEntriesRequest<TypeConfig>, ConditionFuture)>,
+    /// The acks that are withheld from openraft until a voter in another zone has the entry: the leader's vote, and
+    /// the entry.
+    withheld_acks: VecDeque<(Vote, Option<LogId>)>,
     /// Resolves when the first withheld ack may be reported to openraft.
-    first_ack_releasable: Option<LocalBoxFuture<'static, ()>>,
+    first_ack_releasable: Option<ConditionFuture>,
 }
 
 /// A delayed append that carries only the commit index, and the timer that ends the delay.
@@ -65,14 +62,15 @@ struct CommitNotice {
 
 struct InFlightAppend {
     sent: SentAppend,
+    vote: Vote,
     prev_log_id: Option<LogId>,
     last_log_id: Option<LogId>,
     bytes: usize,
-    response: RpcFuture<AppendEntriesResponse<TypeConfig>>,
+    response: RpcFuture<AppendResponse>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
-    pub(super) fn new(peer: PeerContext, to: Peer, input: S) -> Self {
+    pub(super) fn new(peer: PeerContext, to: Peer, input: S, timeout: Duration) -> Self {
         let is_heartbeat = input.size_hint() == (1, Some(1));
         Pipeline {
             peer_context: peer,
@@ -80,7 +78,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             input: Some(input),
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
-            is_heartbeat,
+            heartbeat_timeout: is_heartbeat.then_some(timeout),
             last_sent_id: None,
             delayed_commit_notice: None,
             deferred_append: None,
@@ -108,21 +106,14 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     }
 
     fn send_or_defer(&mut self, mut request: AppendEntriesRequest<TypeConfig>) {
-        if request.entries.is_empty() && request.prev_log_id < request.leader_commit {
-            // The entries that the peer needs next were purged from the log, and the input would repeat this request
-            // forever. openraft reconsiders what to send to this peer only when the stream ends.
-            self.input = None;
-            return self.send(request);
-        }
         if self.peer_context.is_witness
             && let Some(last) = request.entries.last()
         {
             let index = last.log_id.index;
             request.entries.iter_mut().for_each(types::strip_payload);
-            self.deferred_append = Some((
-                request,
-                self.wait_for_condition(EntryCondition::MaySendToWitness, index),
-            ));
+            let gate =
+                self.wait_for_condition(EntryCondition::MaySendToWitness, request.vote, index);
+            self.deferred_append = Some((request, gate));
             return;
         }
         if !self.is_delayable_commit_notice(&request) {
@@ -140,27 +131,30 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     fn wait_for_condition(
         &self,
         condition: EntryCondition,
+        vote: Vote,
         index: u64,
-    ) -> LocalBoxFuture<'static, ()> {
+    ) -> ConditionFuture {
         let (in_sync, peers) = (&self.peer_context.in_sync, self.peer_context.peers.clone());
-        in_sync.wait_for_condition(condition, index, peers)
+        in_sync.wait_for_condition(condition, vote, index, peers)
     }
 
     /// Takes requests from the input while the pipeline has capacity.
-    fn poll_input(&mut self, context: &mut Context<'_>) {
+    ///
+    /// # Errors
+    /// If a deferred append can never be sent.
+    fn poll_input(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         loop {
-            if let Some((_, gate)) = &mut self.deferred_append {
-                match gate.poll_unpin(context) {
-                    Poll::Ready(()) => {}
-                    Poll::Pending => return,
-                }
+            if let Some((_, gate)) = &mut self.deferred_append
+                && gate.poll_unpin(context)?.is_pending()
+            {
+                return Ok(());
             }
             if let Some((request, _)) = self.deferred_append.take() {
                 self.send(request);
             }
             let has_capacity = self.has_capacity();
             let Some(input) = self.input.as_mut().filter(|_| has_capacity) else {
-                return;
+                return Ok(());
             };
             match input.poll_next_unpin(context) {
                 Poll::Ready(Some(request)) => self.send_or_defer(request),
@@ -168,27 +162,41 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                     self.input = None;
                     self.flush_commit_notice();
                 }
-                Poll::Pending => return,
+                Poll::Pending => return Ok(()),
             }
         }
     }
 
     /// Removes and returns the first withheld ack, once it may count toward committing its entry.
-    fn poll_withheld_acks(&mut self, context: &mut Context<'_>) -> Poll<Option<LogId>> {
-        let Some(first) = self.withheld_acks.front().copied() else {
+    ///
+    /// # Errors
+    /// If it can never count.
+    fn poll_withheld_acks(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<LogId>>> {
+        let Some((vote, first)) = self.withheld_acks.front().copied() else {
             return Poll::Pending;
         };
         if let Some(index) = first.map(|id| id.index) {
             let condition = EntryCondition::MayCountAckOfVoter(self.target.id);
             let gate = self.first_ack_releasable.take();
-            let mut gate = gate.unwrap_or_else(|| self.wait_for_condition(condition, index));
-            if gate.poll_unpin(context).is_pending() {
+            let mut gate = gate.unwrap_or_else(|| self.wait_for_condition(condition, vote, index));
+            if gate.poll_unpin(context)?.is_pending() {
                 self.first_ack_releasable = Some(gate);
                 return Poll::Pending;
             }
         }
         self.withheld_acks.pop_front();
-        Poll::Ready(first)
+        Poll::Ready(Ok(first))
+    }
+
+    /// Ends the stream with `failure`, because all later requests assumed that the failed one would succeed.
+    fn end_with<T>(&mut self, failure: T) -> Poll<Option<T>> {
+        self.input = None;
+        self.in_flight.clear();
+        self.delayed_commit_notice = None;
+        self.deferred_append = None;
+        self.withheld_acks.clear();
+        self.first_ack_releasable = None;
+        Poll::Ready(Some(failure))
     }
 
     /// Sends the delayed commit notice, if no append has replaced it.
@@ -202,18 +210,25 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         // This request carries the current commit index too.
         self.delayed_commit_notice = None;
         let sent = self.peer_context.acks.record_send();
+        let vote = request.vote;
         let prev_log_id = request.prev_log_id;
         let last_log_id = request.entries.last().map(|entry| entry.log_id);
         let bytes = request.entries.iter().map(wire::entry_bytes).sum();
-        let response = match self.is_heartbeat && request.entries.is_empty() {
-            true => self.peer_context.peers.heartbeat(&self.target, request),
-            false => self.peer_context.peers.append(&self.target, request),
+        let peers = &self.peer_context.peers;
+        let response = match self.heartbeat_timeout {
+            Some(timeout) if request.entries.is_empty() => {
+                let response = Glommio::timeout(timeout, peers.heartbeat(&self.target, request));
+                let timed_out = |_| Err(io::ErrorKind::TimedOut.into());
+                Box::pin(response.map(move |response| response.unwrap_or_else(timed_out)))
+            }
+            _ => peers.append(&self.target, request),
         };
         let last_log_id = last_log_id.or(prev_log_id);
         self.last_sent_id = Some(last_log_id);
         self.bytes_in_flight += bytes;
         self.in_flight.push_back(InFlightAppend {
             sent,
+            vote,
             prev_log_id,
             last_log_id,
             bytes,
@@ -223,19 +238,23 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
-    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+    type Item = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         loop {
-            this.poll_input(context);
+            if let Err(error) = this.poll_input(context) {
+                return this.end_with(Err(unreachable_error(error)));
+            }
             if let Some(notice) = &mut this.delayed_commit_notice
                 && notice.timer.poll_unpin(context).is_ready()
             {
                 this.flush_commit_notice();
             }
-            if let Poll::Ready(last) = this.poll_withheld_acks(context) {
-                return Poll::Ready(Some(Ok(Ok(last))));
+            match this.poll_withheld_acks(context) {
+                Poll::Ready(Ok(last)) => return Poll::Ready(Some(Ok(Ok(last)))),
+                Poll::Ready(Err(error)) => return this.end_with(Err(unreachable_error(error))),
+                Poll::Pending => {}
             }
             let Some(first) = this.in_flight.front_mut() else {
                 let is_over = this.input.is_none() && this.withheld_acks.is_empty();
@@ -248,6 +267,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
                 return Poll::Pending;
             };
             let (sent, previous, last) = (first.sent, first.prev_log_id, first.last_log_id);
+            let vote = first.vote;
             this.bytes_in_flight -= first.bytes;
             this.in_flight.pop_front();
             let result = match response {
@@ -258,49 +278,39 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
                 Ok(Ok(last)) => {
                     this.peer_context.acks.record_ack(this.target.id, sent);
                     this.peer_context.in_sync.record_response(this.target.id);
-                    let counts =
-                        this.is_heartbeat || !this.peer_context.in_sync.spans_multiple_zones();
+                    let counts = this.heartbeat_timeout.is_some()
+                        || !this.peer_context.in_sync.spans_multiple_zones();
                     if counts && this.withheld_acks.is_empty() {
                         return Poll::Ready(Some(Ok(Ok(last))));
                     }
-                    this.withheld_acks.push_back(last);
+                    this.withheld_acks.push_back((vote, last));
                 }
-                other => {
-                    // All later requests assumed that this one would succeed.
-                    this.input = None;
-                    this.in_flight.clear();
-                    this.delayed_commit_notice = None;
-                    this.deferred_append = None;
-                    this.withheld_acks.clear();
-                    this.first_ack_releasable = None;
-                    return Poll::Ready(Some(other));
-                }
+                failure => return this.end_with(failure),
             }
         }
     }
 }
 
-fn to_append_result(
-    response: AppendEntriesResponse<TypeConfig>,
+pub(super) fn to_append_result(
+    response: AppendResponse,
     previous: Option<LogId>,
     last: Option<LogId>,
-) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     match (response, previous) {
-        (AppendEntriesResponse::Success, _) => Ok(Ok(last)),
-        (AppendEntriesResponse::PartialSuccess(upto), _) if upto >= previous && upto <= last => {
+        (AppendResponse::Success, _) => Ok(Ok(last)),
+        (AppendResponse::PartialSuccess(upto), _) if upto >= previous && upto <= last => {
             Ok(Ok(upto))
         }
-        (AppendEntriesResponse::Conflict, Some(previous)) => {
-            Ok(Err(StreamAppendError::Conflict(previous)))
-        }
-        (AppendEntriesResponse::HigherVote(vote), _) => {
-            Ok(Err(StreamAppendError::HigherVote(vote)))
-        }
+        (AppendResponse::Conflict, Some(previous)) => Ok(Err(AppendError::Conflict {
+            log_id: previous,
+            hint: None,
+        })),
+        (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
         // An invalid response: a conflict although the request had no `prev_log_id`, or an ack outside the range that
         // was sent.
-        (AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_), _) => {
+        (AppendResponse::Conflict | AppendResponse::PartialSuccess(_), _) => {
             let text = "the reply does not match the request";
-            Err(unreachable_error(std::io::Error::other(text)))
+            Err(unreachable_error(io::Error::other(text)))
         }
     }
 }

@@ -24,11 +24,11 @@ struct RecordingPeer {
 }
 
 impl RaftTransport for RecordingPeer {
-    fn append(&self, _to: &Peer, request: Request) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+    fn append(&self, _to: &Peer, request: Request) -> RpcFuture<AppendResponse> {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.map(|id| id.index);
         self.appends.borrow_mut().push((last, committed));
-        Box::pin(async { Ok(AppendEntriesResponse::Success) })
+        Box::pin(async { Ok(AppendResponse::Success) })
     }
 
     fn may_be_waiting_for_commit(&self, _id: u64) -> bool {
@@ -84,7 +84,7 @@ fn setup() -> (
         is_witness: false,
     };
     context.in_sync.set_members(std::iter::empty());
-    let pipeline = Pipeline::new(context, to, input);
+    let pipeline = Pipeline::new(context, to, input, Duration::from_millis(50));
     (peers, requests, pipeline)
 }
 

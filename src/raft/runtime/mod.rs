@@ -75,6 +75,14 @@ impl openraft::Instant for CoreInstant {
     fn now() -> CoreInstant {
         CoreInstant::now()
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<CoreInstant> {
+        CoreInstant::checked_add(self, duration)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<CoreInstant> {
+        CoreInstant::checked_sub(self, duration)
+    }
 }
 
 impl Glommio {

@@ -7,7 +7,9 @@ use super::{Glommio, JoinError};
 
 #[test]
 fn runtime_passes_the_openraft_test_suite() {
-    Suite::<Glommio>::test_all();
+    // `test_all` also tests openraft's wrapper for seeded runs, which is not used here. That wrapper expects a spawned
+    // task to start later, whereas glommio polls it at once.
+    Suite::<Glommio>::test_all_on(&mut Glommio::new(1));
 }
 
 #[test]

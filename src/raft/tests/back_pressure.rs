@@ -1,18 +1,18 @@
-//! Tests a follower whose applier (state machine) has stalled, and so exerts back-pressure on Raft.
+//! Tests a member whose applier (state machine) has stalled, and so exerts back-pressure on Raft.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::{FutureExt, LocalBoxFuture};
+use futures::future::{FutureExt, LocalBoxFuture, join};
 use openraft::AsyncRuntime;
 
 use super::nodes::{member, wait_until};
 use super::{Lan, MemoryLog, MemoryVotes};
 use crate::base::error::Unavailable;
-use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
+use crate::base::limits::{APPLY_LAG_ENTRIES_MAX, APPLY_PREFETCH_BYTES};
 use crate::raft::runtime::Glommio;
 use crate::raft::{Applier, CheckpointChunks, CheckpointMeta, Group, GroupOptions};
 use crate::rt;
@@ -24,10 +24,13 @@ const PROPOSAL_COUNT: u64 = APPLY_LAG_ENTRIES_MAX + 500;
 struct StallingApplier {
     is_stalled: Cell<bool>,
     applied_count: Cell<u64>,
+    /// The tags of the applied proposals that this node has made.
+    tags: RefCell<Vec<u64>>,
 }
 
 impl Applier for StallingApplier {
-    fn apply(&self, _: Position, _: Option<u64>, _: Bytes) {
+    fn apply(&self, _: Position, tag: Option<u64>, _: Bytes) {
+        self.tags.borrow_mut().extend(tag);
         self.applied_count.update(|count| count + 1);
     }
 
@@ -63,7 +66,9 @@ impl Applier for StallingApplier {
         unreachable!("no checkpoints")
     }
 
-    fn on_proposal_failed(&self, _: u64, _: Unavailable) {}
+    fn on_proposal_failed(&self, tag: u64, reason: Unavailable) {
+        panic!("proposal {tag} has failed: {reason:?}");
+    }
 }
 
 /// Starts one of two voters, so that every commit and every election needs both.
@@ -122,5 +127,40 @@ fn a_follower_with_a_stalled_applier_still_acknowledges_entries_and_votes() {
         wait_until(|| (stalled.applied_count.get() > PROPOSAL_COUNT).then_some(())).await;
         leader.stop().await;
         follower.stop().await;
+    });
+}
+
+#[test]
+fn a_backlog_beyond_the_prefetch_limit_is_applied_in_order_and_its_callers_are_answered() {
+    Glommio::run(async {
+        let lan = Lan::new();
+        let nodes = [start_voter(&lan, 1).await, start_voter(&lan, 2).await];
+        let leads = |group: &Group| group.is_leader() && group.has_quorum();
+        let leader_index = wait_until(|| nodes.iter().position(|(group, _)| leads(group))).await;
+        let (leader, applier) = &nodes[leader_index];
+        let payload = Bytes::from(vec![0; APPLY_PREFETCH_BYTES / 4]);
+        let commit = async |tags: std::ops::Range<u64>| {
+            for tag in tags {
+                let before = leader.state().last_index;
+                leader.propose(tag, payload.clone(), true).unwrap();
+                wait_until(|| (leader.state().committed_index > before).then_some(())).await;
+            }
+        };
+        nodes.iter().for_each(|(_, one)| one.is_stalled.set(true));
+        commit(0..20).await;
+        let before = leader.state().last_index;
+        let resume = async {
+            wait_until(|| (leader.state().committed_index > before).then_some(())).await;
+            commit(20..30).await;
+            nodes.iter().for_each(|(_, one)| one.is_stalled.set(false));
+        };
+        join(leader.add_learner(member(3)), resume).await.0.unwrap();
+        for (_, one) in &nodes {
+            wait_until(|| (one.applied_count.get() == 30).then_some(())).await;
+        }
+        assert_eq!(*applier.tags.borrow(), Vec::from_iter(0..30));
+        for (group, _) in &nodes {
+            group.stop().await;
+        }
     });
 }

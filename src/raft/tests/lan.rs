@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use openraft::AsyncRuntime;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 
 use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{AppendResponse, TypeConfig, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
 use crate::storage::log::Log;
 
@@ -263,7 +263,7 @@ impl RaftTransport for LanEndpoint {
         &self,
         to: &Peer,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> RpcFuture<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcFuture<AppendResponse> {
         self.send_rpc("append", to, |node| async move {
             node.handle_append(request).await
         })

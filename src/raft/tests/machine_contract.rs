@@ -8,16 +8,24 @@ use futures::{StreamExt, stream};
 use openraft::storage::{RaftStateMachine, SnapshotMeta};
 use openraft::{AsyncRuntime, EntryPayload, RaftSnapshotBuilder};
 
-use super::TestApplier;
 use super::storage_contract::id;
+use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::state_machine::StateMachine;
+use crate::raft::store::LogStore;
 use crate::raft::types::PayloadPart::{self, First, Last, Middle, Whole};
 use crate::raft::types::{Entry, Proposal};
 
-fn open_state_machine(applier: &Rc<TestApplier>) -> StateMachine {
-    StateMachine::open(applier.clone(), Proposals::new(applier.clone())).unwrap()
+async fn open_state_machine(applier: &Rc<TestApplier>) -> StateMachine {
+    let proposals = Proposals::new(applier.clone());
+    let log = LogStore::open(
+        MemoryLog::new(),
+        MemoryVotes::new(),
+        proposals.clone(),
+        false,
+    );
+    StateMachine::open(applier.clone(), proposals, log.await.unwrap()).unwrap()
 }
 
 async fn apply_parts(
@@ -42,7 +50,7 @@ async fn apply_parts(
 fn every_part_of_a_proposal_advances_the_applied_index_but_only_the_last_changes_the_state() {
     Glommio::run(async {
         let applier = TestApplier::new();
-        let mut machine = open_state_machine(&applier);
+        let mut machine = open_state_machine(&applier).await;
         apply_parts(&mut machine, 0, &[(First, "a"), (Middle, "b")]).await;
         assert_eq!(machine.applied_state().await.unwrap().0, Some(id(1, 1)));
         assert!(applier.state().is_empty());
@@ -62,7 +70,7 @@ fn an_incomplete_multi_part_proposal_is_discarded() {
             (First, "b"),
             (Last, "c"),
         ];
-        apply_parts(&mut open_state_machine(&applier), 0, &parts).await;
+        apply_parts(&mut open_state_machine(&applier).await, 0, &parts).await;
         assert_eq!(applier.state(), ["a", "bc"]);
     });
 }
@@ -71,7 +79,7 @@ fn an_incomplete_multi_part_proposal_is_discarded() {
 fn a_snapshot_forced_in_the_middle_of_a_proposal_ends_before_its_first_part() {
     Glommio::run(async {
         let applier = TestApplier::new();
-        let mut machine = open_state_machine(&applier);
+        let mut machine = open_state_machine(&applier).await;
         apply_parts(&mut machine, 0, &[(Whole, "a"), (First, "b")]).await;
         let mut builder = machine.try_create_snapshot_builder(true).await.unwrap();
         let snapshot = builder.build_snapshot().await.unwrap();
@@ -79,7 +87,7 @@ fn a_snapshot_forced_in_the_middle_of_a_proposal_ends_before_its_first_part() {
 
         let restarted = applier.restart();
         apply_parts(
-            &mut open_state_machine(&restarted),
+            &mut open_state_machine(&restarted).await,
             1,
             &[(First, "b"), (Last, "c")],
         )
@@ -92,7 +100,7 @@ fn a_snapshot_forced_in_the_middle_of_a_proposal_ends_before_its_first_part() {
 fn installing_a_snapshot_sets_the_applied_state_and_the_current_snapshot() {
     Glommio::run(async {
         let applier = TestApplier::new();
-        let mut machine = open_state_machine(&applier);
+        let mut machine = open_state_machine(&applier).await;
         apply_parts(&mut machine, 0, &[(First, "x")]).await;
         let meta = SnapshotMeta {
             last_log_id: Some(id(1, 9)),

@@ -2,17 +2,18 @@
 
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::{StreamExt, poll, stream};
 use openraft::AsyncRuntime;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{Snapshot, SnapshotMeta};
 
 use super::nodes::wait_until;
 use super::storage_contract::{entry, id};
 use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{AppendResponse, TypeConfig, Vote};
 use crate::raft::{Group, GroupOptions};
 
 fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<TypeConfig> {
@@ -51,7 +52,7 @@ async fn start_stalled_member(
     let member = group.clone();
     let response = Glommio::spawn(async move { member.handle_append(request).await });
     wait_until(|| group.applied_index().filter(|index| *index == 1)).await;
-    let is_success = async { matches!(response.await, Ok(Ok(AppendEntriesResponse::Success))) };
+    let is_success = async { matches!(response.await, Ok(Ok(AppendResponse::Success))) };
     (group, log, is_success)
 }
 
@@ -102,7 +103,7 @@ fn a_member_can_be_stopped_while_saving_its_vote_waits_for_the_disk() {
 }
 
 #[test]
-fn a_member_rejects_a_checkpoint_that_covers_its_unpersisted_entries() {
+fn a_member_acknowledges_a_checkpoint_only_after_it_has_persisted_the_entries_that_it_covers() {
     Glommio::run(async {
         let (group, log, _response) = start_stalled_member(false).await;
         let install = || {
@@ -113,9 +114,11 @@ fn a_member_rejects_a_checkpoint_that_covers_its_unpersisted_entries() {
             let snapshot = stream::empty().boxed_local();
             group.handle_install(Vote::new_committed(1, 1), Snapshot { meta, snapshot })
         };
-        install().await.unwrap_err();
+        let mut installed = Box::pin(install());
+        let early = Glommio::timeout(Duration::from_millis(100), &mut installed).await;
+        assert!(early.is_err(), "{early:?}");
         log.resume();
-        install().await.unwrap();
+        installed.await.unwrap();
         group.stop().await;
     });
 }

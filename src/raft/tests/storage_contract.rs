@@ -146,17 +146,6 @@ fn a_size_limited_read_returns_one_entry_even_if_it_exceeds_the_limit() {
 }
 
 #[test]
-fn a_size_limited_read_that_starts_at_a_purged_entry_returns_nothing() {
-    on_both_log_backends(async |mut fixture| {
-        fixture.store.purge(id(1, 9)).await.unwrap();
-        let entries = fixture.store.limited_get_log_entries(5, 20).await.unwrap();
-        assert!(entries.is_empty());
-        let entries = fixture.store.limited_get_log_entries(10, 20).await.unwrap();
-        assert_eq!(entries[0].log_id, id(1, 10));
-    });
-}
-
-#[test]
 fn entries_read_from_disk_have_the_sync_flag() {
     on_both_log_backends(async |mut fixture| {
         let entries = fixture.store.limited_get_log_entries(0, 5).await.unwrap();

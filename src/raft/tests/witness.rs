@@ -135,10 +135,11 @@ fn a_leadership_transfer_fails_when_the_old_leader_is_re_elected() {
         // Simulate a transfer target that sends its vote request and then becomes unreachable.
         let campaign = async {
             wait_until(|| has_started().then_some(())).await;
+            let term = leader.group.status().term;
             let request = VoteRequest {
-                vote: Vote::new(leader.group.status().term + 1, follower.id),
+                vote: Vote::new(term + 1, follower.id),
                 last_log_id: leader.group.log_end().map(LogId::from),
-                leadership_transfer: true,
+                leadership_transfer_from: Some(Vote::new_committed(term, leader.id)),
             };
             let response = leader.group.handle_vote(request).await.unwrap();
             assert!(response.vote_granted);
@@ -160,6 +161,7 @@ fn a_leader_is_re_elected_if_its_transfer_target_becomes_unreachable() {
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate_on_next_message("transfer", follower.id);
+        let term = leader.group.status().term;
         // On a busy machine, the transfer may fail before it starts.
         while cluster.lan.request_count("transfer") == 0 {
             let result = leader.group.transfer_leadership(Some(follower.id)).await;
@@ -168,7 +170,6 @@ fn a_leader_is_re_elected_if_its_transfer_target_becomes_unreachable() {
                 "{result:?}"
             );
         }
-        let term = leader.group.status().term;
         let leads_again = || leader.group.is_leader() && leader.group.status().term > term;
         wait_until(|| leads_again().then_some(())).await;
         propose(leader, 5..10).await;

@@ -56,8 +56,8 @@ pub enum Bug {
     AcknowledgeBeforeAppend,
     /// Linearizable reads skip Raft's ReadIndex step.
     SkipReadIndex,
-    /// A leader that confirms its leadership for a read (ReadIndex) trusts openraft's quorum confirmation, which may
-    /// count stale responses.
+    /// A leader that confirms its leadership for a read (ReadIndex) counts the response to an append that it
+    /// sent before the read.
     TrustStaleResponses,
     /// Read index requests never complete once a second leader was elected.
     NoReadsAfterElection,
