@@ -1,4 +1,4 @@
-//! The task that performs the actions of [`MoveSource`] on the source's leader.
+//! The task that performs the actions of `MoveSource` on the source's leader.
 
 use std::rc::Rc;
 use std::time::Instant;

@@ -40,7 +40,7 @@ impl Splits {
     /// Runs the internal split command `id` through this group's log. Returns whether the slots are handed over.
     ///
     /// # Errors
-    /// As [`LocalNode::run_internal_command`].
+    /// As `LocalNode::run_internal_command`.
     pub(super) async fn run_split_command(
         &self,
         id: u16,
