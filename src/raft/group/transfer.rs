@@ -1,9 +1,9 @@
 //! Leadership transfer.
 //!
 //! openraft sends the transfer request only once, and stops serving whatever the response. If no successor has taken
-//! over after an election timeout, it campaigns. So the successor is first asked whether it would accept. A node
-//! declines if it has just restarted, because it may still be bound by a leader lease that it granted earlier, or if it
-//! is shutting down, because it would lead only briefly.
+//! over after an election timeout, it campaigns, unless this node is shutting down. So the successor is first asked
+//! whether it would accept. A node declines if it has just restarted, because it may still be bound by a leader lease
+//! that it granted earlier, or if it is shutting down, because it would lead only briefly.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};

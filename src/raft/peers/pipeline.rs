@@ -37,6 +37,9 @@ pub(super) struct Pipeline<S> {
     target: Peer,
     /// The appends to send; `None` once the input stream has ended.
     input: Option<S>,
+    /// Whether the input may be in the middle of a read. It then holds a lock for which openraft's purges wait, so it is
+    /// polled even if the pipeline has filled up since.
+    is_input_pending: bool,
     in_flight: VecDeque<InFlightAppend>,
     bytes_in_flight: usize,
     /// Set if this pipeline carries a heartbeat, which openraft passes as an input stream of exactly one item. openraft
@@ -76,6 +79,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             peer_context: peer,
             target: to,
             input: Some(input),
+            is_input_pending: false,
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             heartbeat_timeout: is_heartbeat.then_some(timeout),
@@ -152,11 +156,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             if let Some((request, _)) = self.deferred_append.take() {
                 self.send(request);
             }
-            let has_capacity = self.has_capacity();
-            let Some(input) = self.input.as_mut().filter(|_| has_capacity) else {
+            let may_poll = self.is_input_pending || self.has_capacity();
+            let Some(input) = self.input.as_mut().filter(|_| may_poll) else {
                 return Ok(());
             };
-            match input.poll_next_unpin(context) {
+            let next = input.poll_next_unpin(context);
+            self.is_input_pending = next.is_pending();
+            match next {
                 Poll::Ready(Some(request)) => self.send_or_defer(request),
                 Poll::Ready(None) => {
                     self.input = None;

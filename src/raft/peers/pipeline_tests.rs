@@ -15,12 +15,13 @@ use super::*;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// A peer that accepts and records every append.
+/// A peer that records every append, and accepts it unless it is silent.
 #[derive(Default)]
 struct RecordingPeer {
     /// The last entry's index and the commit index of each append.
     appends: RefCell<Vec<(Option<u64>, Option<u64>)>>,
     may_be_waiting_for_commit: Cell<bool>,
+    is_silent: Cell<bool>,
 }
 
 impl RaftTransport for RecordingPeer {
@@ -28,7 +29,10 @@ impl RaftTransport for RecordingPeer {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.map(|id| id.index);
         self.appends.borrow_mut().push((last, committed));
-        Box::pin(async { Ok(AppendResponse::Success) })
+        match self.is_silent.get() {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(async { Ok(AppendResponse::Success) }),
+        }
     }
 
     fn may_be_waiting_for_commit(&self, _id: u64) -> bool {
@@ -133,5 +137,27 @@ fn commit_notice_is_sent_if_no_append_follows() {
         assert!(matches!(polled, Poll::Ready(Some(Ok(Ok(_))))));
         assert!(pipeline.next().await.is_none());
         assert_eq!(peers.appends.borrow().len(), 4);
+    });
+}
+
+#[test]
+fn a_pending_input_is_polled_to_its_next_request_after_a_commit_notice_fills_the_pipeline() {
+    Glommio::run(async {
+        let (peers, requests, mut pipeline) = setup();
+        peers.is_silent.set(true);
+        let last = PEER_APPENDS_IN_FLIGHT as u64 - 1;
+        for index in 1..=last {
+            requests.unbounded_send(request(index, true, 0)).unwrap();
+        }
+        requests.unbounded_send(request(last, false, last)).unwrap();
+        while peers.appends.borrow().len() < PEER_APPENDS_IN_FLIGHT {
+            assert!(futures::poll!(pipeline.next()).is_pending());
+            Glommio::sleep(Duration::from_millis(1)).await;
+        }
+        for index in [last + 1, last + 2] {
+            requests.unbounded_send(request(index, true, last)).unwrap();
+        }
+        assert!(futures::poll!(pipeline.next()).is_pending());
+        assert_eq!(peers.appends.borrow().len(), PEER_APPENDS_IN_FLIGHT + 1);
     });
 }
