@@ -15,7 +15,7 @@ use futures::future::{Either, LocalBoxFuture, select};
 
 use crate::base::address::NodeAddress;
 use crate::base::config::{Config, LogBackend};
-use crate::base::error::Fatal;
+use crate::base::error::{Fatal, Unavailable};
 use crate::base::layout::Layout;
 use crate::base::limits::WITNESS_SEGMENT_BYTES;
 use crate::catalog::standalone::Standalone;
@@ -505,10 +505,10 @@ fn watch_log_replay(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
         let replayed = pin!(waiting.wait_leader_and_recovered());
         match select(replayed, pin!(degraded::log_replay_progress(&waiting))).await {
             Either::Left((Ok(()), _)) => flag.set(true),
+            Either::Left((Err(Unavailable::Stopping), _)) | Either::Right(((), _)) => {}
             Either::Left((Err(reason), _)) => {
                 tracing::error!("the Raft group failed to start: {reason}")
             }
-            Either::Right(((), _)) => {}
         }
         waker.notify();
     });
