@@ -460,6 +460,13 @@ impl Cluster {
                 BootstrapMode::Discovery(expected) => {
                     self.bootstrap_or_join(*expected, *attempts).await
                 }
+                // The last known leader may be this node itself, at its old address.
+                BootstrapMode::Standalone if has_moved => {
+                    let others = self.rpc.members().into_iter();
+                    let others = others.filter(|(id, _)| *id != self.local.id);
+                    self.request_join(&Vec::from_iter(others.map(|(_, address)| address)))
+                        .await
+                }
                 BootstrapMode::Standalone => self.request_join(&[]).await,
                 BootstrapMode::StaticPeers(peers, expected) => {
                     self.bootstrap_with_peers(peers, *expected).await

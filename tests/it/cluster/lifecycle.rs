@@ -362,3 +362,15 @@ fn raft_addpeer_adds_nodes_that_are_waiting_to_join() {
         assert_eq!(cluster.run_once_loaded(node, "GET a"), bulk("1"));
     }
 }
+
+#[test]
+fn a_killed_leader_rejoins_at_a_new_address_without_cluster_peers() {
+    let mut cluster = Cluster::start_three_nodes(&[]);
+    let leader = cluster.leader();
+    cluster.kill(leader);
+    cluster.change_port(leader);
+    cluster.start(leader, &[]);
+    eventually("the moved node to serve", || {
+        cluster.try_run(leader, "SET key value") == Some(ok())
+    });
+}
