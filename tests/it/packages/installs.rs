@@ -1,5 +1,4 @@
-//! Builds the crate from outside the checkout, as users do. No build sees the repository's `.cargo` folder, and only
-//! the install from git sees its `[patch]` section.
+//! Builds the crate from outside the checkout, as users do. No build sees the repository's `.cargo` folder.
 
 use std::fs;
 use std::path::{Path, PathBuf};
