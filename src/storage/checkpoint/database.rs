@@ -4,11 +4,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use fjall::compaction::Leveled;
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use crate::base::disk;
 use crate::base::error::Fatal;
@@ -56,7 +56,12 @@ pub(super) struct CheckpointDb {
     pub export_bytes: AtomicU64,
     /// The newest generation in which a reader has found corruption; 0 if none.
     corrupt_generation: AtomicU64,
+    /// The deleted layers that an export may still be reading.
+    deleted_layers: Mutex<Vec<CloseFiles>>,
 }
+
+/// Closes the files of a deleted layer, and returns whether a reader can still open them again.
+type CloseFiles = Box<dyn Fn() -> bool + Send>;
 
 struct NewestCheckpoint {
     meta: CheckpointMeta,
@@ -73,6 +78,7 @@ impl CheckpointDb {
             database: Mutex::default(),
             export_bytes: AtomicU64::new(0),
             corrupt_generation: AtomicU64::new(0),
+            deleted_layers: Mutex::default(),
         };
         checkpoint_db.database()?;
         checkpoint_db
@@ -274,10 +280,37 @@ impl CheckpointDb {
             let keyspace = database
                 .keyspace(&name, layer_keyspace_options)
                 .map_err(to_io_error)?;
+            let close_files = file_closer(&keyspace);
             database.delete_keyspace(keyspace).map_err(to_io_error)?;
+            self.deleted_layers.lock().push(close_files);
         }
+        self.deleted_layers
+            .lock()
+            .retain(|close_files| close_files());
         Ok(())
     }
+}
+
+/// fjall 3.1.13 unlinks a deleted keyspace's tables, but leaves those that were read open in its cache of descriptors,
+/// so their disk space stays in use.
+fn file_closer(keyspace: &Keyspace) -> CloseFiles {
+    let (tree, config) = (&keyspace.tree, keyspace.tree.tree_config());
+    let version = tree.current_version();
+    let tables = Vec::from_iter(version.iter_tables().map(|table| (tree.id(), table.id())));
+    let (dir, cache) = (
+        config.path.clone(),
+        config.descriptor_table.as_ref().map(Arc::downgrade),
+    );
+    Box::new(move || {
+        let Some(cache) = cache.as_ref().and_then(Weak::upgrade) else {
+            return false;
+        };
+        let has_reader = dir.exists();
+        for table in &tables {
+            cache.remove_for_table(&(*table).into());
+        }
+        has_reader
+    })
 }
 
 /// The options of a layer's fjall keyspace. Rows are read rarely and only in key order, so Bloom filters and compaction

@@ -585,6 +585,35 @@ fn a_malformed_or_missing_chunk_fails_the_checkpoint() {
 }
 
 #[test]
+fn superseded_checkpoints_free_their_disk_space_also_after_a_late_export() {
+    let (dir, model) = (tempfile::tempdir().unwrap(), generate_model(1, 2000));
+    let store = Store::open(dir.path()).unwrap();
+    let deleted_but_open = || {
+        let descriptors = list_dir(Path::new("/proc/self/fd")).into_iter();
+        let files = descriptors.filter_map(|fd| std::fs::read_link(fd.path()).ok());
+        let is_deleted = |file: &PathBuf| file.to_string_lossy().ends_with(" (deleted)");
+        files
+            .filter(|file| file.starts_with(dir.path()) && is_deleted(file))
+            .count()
+    };
+    write_checkpoint(&store, 1, &model, 2);
+    let (_, mut export) = store.export().unwrap();
+    (2..4).for_each(|index| drop(write_checkpoint(&store, index, &model, 2)));
+    while let Some(frame) = block_on(export.next()) {
+        frame.unwrap();
+    }
+    drop(export);
+    // The export's thread may release its layer a moment later.
+    let is_freed = (4..50).any(|index| {
+        write_checkpoint(&store, index, &model, 2);
+        // The next job starts only once the superseded layers are removed.
+        let _next = start_checkpoint(&store, index + 1);
+        index > 4 && deleted_but_open() == 0
+    });
+    assert!(is_freed, "{} deleted files are open", deleted_but_open());
+}
+
+#[test]
 fn an_export_stays_importable_after_it_is_superseded() {
     let (dir, follower_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (first, second) = (generate_model(1, 2000), generate_model(2, 2000));
