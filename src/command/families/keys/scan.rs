@@ -180,7 +180,7 @@ fn take_scanned_key<'k>(keys: &mut &'k [u8]) -> Option<(u64, &'k [u8])> {
     Some((cursor, keys.split_off(..length as usize)?))
 }
 
-/// Merges the shards' results of [`ScanOptions::scan_part`]. Returns the lowest cursor that any shard has reached, or 0
+/// Merges the shards' results of `ScanOptions::scan_part`. Returns the lowest cursor that any shard has reached, or 0
 /// if all are at their end, and the keys before it. The next page finds the other keys again.
 pub fn merge_scan_parts<'k>(
     parts: impl Iterator<Item = (u64, &'k [u8])> + Clone,
