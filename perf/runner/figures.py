@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from .broken_links import ABSENT
 from .session import CellResult
 from .tables import Row, against_peers, bold_if, cost, digits, parse, render, side_by_side, speedup
 
@@ -37,6 +38,7 @@ BENCHMARKS = {
     "three-nodes": Benchmark(f"{RUN} --pairs 3 --cells cluster-set,cluster-get,P=1,P=16"),
     "distance": Benchmark("perf/distance BINARY"),
     "failover": Benchmark("perf/failover BINARY --rounds 15"),
+    "broken-links": Benchmark("perf/failover BINARY --broken-links --rounds 5"),
     "queues": Benchmark("perf/queues BINARY --rounds 5"),
     "groups": Benchmark("perf/groups BINARY --parts split forward traffic --splits 10"),
     "memory": Benchmark(f"perf/memory {SERVERS} --strings 1000000 --collections 300000 --rest 3 --no-record"),
@@ -212,6 +214,15 @@ def distance(outputs: Outputs) -> str:
     return shown(render(["Round trip, ms", "Load", "p50, ms", "× ideal"], rows), "distance")
 
 
+def broken_links(outputs: Outputs) -> str:
+    rows = first_table(outputs, "broken-links")
+    for row in rows:
+        if row["etcd, ms"] != ABSENT:
+            own, etcd = (int(row[f"{name}, ms"].replace(",", "").rstrip("+")) for name in ("quorate", "etcd"))
+            row["quorate, ms"] = bold_if(own > etcd, row["quorate, ms"])
+    return shown(render(list(rows[0]), ([*row.values()] for row in rows)), "broken-links")
+
+
 def snapshot(outputs: Outputs) -> str:
     # A round has no ratio if the transfer was shorter than one window of the load.
     ratios = [float(row["p99, ratio"]) for row in first_table(outputs, "snapshot") if row["p99, ratio"]]
@@ -291,5 +302,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
     "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
     "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
-    "archive": verbatim("archive"), "headline": headline,
+    "archive": verbatim("archive"), "broken-links": broken_links, "headline": headline,
 }

@@ -15,13 +15,13 @@ import time
 from pathlib import Path
 from typing import Optional
 
-from . import figures, harness, machine, plot, results, tables
+from . import figures, harness, machine, network, plot, results, tables
 from .figures import Benchmark
 
 DOCUMENTS = ("docs/performance.md", "README.md")
 PLOT = "docs/latency.svg"
 BLOCK = re.compile(r"(<!-- figures: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
-TOOLS = ("etcd", "etcdctl", "ss", "openssl", "taskset")
+TOOLS = ("etcd", "etcdctl", "ss", "openssl", "taskset", *network.TOOLS)
 
 
 def fill(document: str, blocks: dict[str, str]) -> str:
@@ -89,6 +89,8 @@ def main(argv: list[str]) -> int:
         parser.error(f"the tables are titled {figures.PEERS}, but the peers are {peers}")
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         parser.error(f"not on the PATH: {', '.join(missing)}")
+    if os.geteuid() != 0:
+        parser.error("one benchmark creates network namespaces: run this as root, or under `unshare --map-root-user`")
     if options.quorate and not options.quorate.is_file():
         parser.error(f"no such file: {options.quorate}")
     binary = options.quorate.resolve() if options.quorate else build()
