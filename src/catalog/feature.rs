@@ -68,6 +68,10 @@ pub enum Feature {
     LogicalState,
     /// A `SCAN` cursor names no shard.
     ShardlessScanCursor,
+    /// Nodes probe their links, relay each other's calls, and report failing calls to the leader.
+    LinkRepair,
+    /// The keys of a slot move have their own connection.
+    MoveConnection,
 }
 
 impl Feature {
@@ -104,7 +108,9 @@ impl Feature {
             Feature::LoggedDigests
             | Feature::LoggedRenames
             | Feature::LogicalState
-            | Feature::ShardlessScanCursor => FOURTH,
+            | Feature::ShardlessScanCursor
+            | Feature::LinkRepair
+            | Feature::MoveConnection => FOURTH,
         }
     }
 

@@ -70,6 +70,7 @@ pub use lineage::{
     EPOCH_MAX, SplitStep, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
 };
 pub use network::{
-    Architecture, CallError, CheckpointProgress, ConnectError, PeerAuthSettings, PeerCall,
-    PeerConnection, PeerHandler, Transport, TransportCounters, TransportOptions, response,
+    Architecture, CallError, CheckpointProgress, ConnectError, LinkFault, PeerAuthSettings,
+    PeerCall, PeerConnection, PeerHandler, Transport, TransportCounters, TransportOptions,
+    response,
 };

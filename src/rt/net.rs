@@ -82,6 +82,10 @@ impl Stream {
         socket::set_timeout(&self.0, timeout)
     }
 
+    pub fn progress(&self) -> socket::TcpProgress {
+        socket::progress(&*self.0)
+    }
+
     /// Receives into `buffer`, up to its length. 0 bytes means EOF. Dropping the future shuts down the connection.
     ///
     /// # Errors

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, SockRef, TcpKeepalive, Type};
 
+use crate::base::limits::PEER_TIMEOUT_CHECK_MS;
+
 /// How long a restarting node waits for its port. The kernel closes a killed process' sockets with a delay, especially
 /// those in use by an io_uring instance.
 pub const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -213,6 +215,40 @@ pub fn set_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     let third_s = (timeout.as_secs() / 3).max(1);
     set_keepalive(socket, third_s, third_s)?;
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
+}
+
+/// What the kernel knows of a TCP connection's recent traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TcpProgress {
+    /// Repeated retransmissions have not been acknowledged. A peer that merely does not read never causes this.
+    Stalled,
+    /// Data has just arrived, or several segments are on their way.
+    Transferring,
+    Quiet,
+}
+
+/// Reads `TCP_INFO`. A socket without it counts as quiet.
+pub fn progress(socket: &impl AsRawFd) -> TcpProgress {
+    // SAFETY: all zeros is a valid `libc::tcp_info`.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut length = size_of_val(&info) as libc::socklen_t;
+    let (fd, out) = (socket.as_raw_fd(), (&raw mut info).cast());
+    // SAFETY: the kernel writes at most `length` bytes to `info`.
+    if unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, out, &mut length) } != 0 {
+        return TcpProgress::Quiet;
+    }
+    // The time in which a retransmission is acknowledged if it arrives, with a delayed ACK.
+    let ack_ms = 2 * info.tcpi_rtt / 1000 + 40;
+    let is_recent = |ms: u32| u64::from(ms) < PEER_TIMEOUT_CHECK_MS;
+    match info.tcpi_retransmits {
+        3.. => TcpProgress::Stalled,
+        2 if info.tcpi_last_data_sent > ack_ms => TcpProgress::Stalled,
+        0 if info.tcpi_unacked > 1 && is_recent(info.tcpi_last_ack_recv) => {
+            TcpProgress::Transferring
+        }
+        _ if is_recent(info.tcpi_last_data_recv) => TcpProgress::Transferring,
+        _ => TcpProgress::Quiet,
+    }
 }
 
 /// Enables TCP keepalive: up to three probes, `interval_s` apart, after `idle_s` without traffic.

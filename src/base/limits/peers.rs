@@ -113,6 +113,53 @@ pub const PEER_IDLE_MS: u64 = 60_000;
 /// How often peer connections are checked for timeouts.
 pub const PEER_TIMEOUT_CHECK_MS: u64 = 200;
 
+/// About how long data stays unacknowledged on a local network before a connection counts as stalled: until Linux has
+/// retransmitted it twice in vain.
+pub const LINK_STALL_MS: u64 = 700;
+
+/// Failures to connect that a busy peer could cause count as a fault of the link once they have lasted this long.
+pub const LINK_INCONCLUSIVE_MS: u64 = super::LEADER_BUSY_MS_MAX + PEER_CONNECT_TIMEOUT_MS;
+
+/// How often the direct path of a faulty link is probed, and a relay is sought if it has none.
+pub const LINK_CHECK_INTERVAL_MS: u64 = 1000;
+
+/// A link is repaired, and its fault reported, for this long after its last request: several gossip rounds.
+pub const LINK_IN_USE_MS: u64 = 5000;
+
+/// A link's fault is reported once its peer has been alive for this long. A restart, or the end of a partition, is
+/// noticed earlier.
+pub const LINK_FAULT_REPORT_MS: u64 = 2500;
+
+/// A follower repeats its report of failing calls at each check of its connections. One lost report does not end it.
+pub const CALL_FAILURE_REPORT_VALID_MS: u64 = 3 * PEER_TIMEOUT_CHECK_MS;
+
+/// How long a leader that most voters could not call declines to lead again, so that leadership does not circulate.
+pub const UNCALLABLE_DECLINE_MS: u64 = 10_000;
+
+/// The size of a probe: more than a jumbo frame, and less than TCP's initial congestion window.
+pub const PEER_PROBE_BYTES: usize = 10 * 1024;
+
+/// How many relays one check probes: all other nodes of two groups of three.
+pub const RELAYS_PROBED_MAX: usize = 4;
+
+/// How long a node waits for a relay to connect to the destination: the relay's own timeout, and a round trip.
+pub const TUNNEL_OPEN_TIMEOUT_MS: u64 = 2 * PEER_CONNECT_TIMEOUT_MS;
+
+/// A relay's buffer for each direction of a tunnel.
+pub const TUNNEL_BUFFER_BYTES: usize = 32 * 1024;
+
+/// A node reports a step that has made no progress for this long. With the survey, an outage shows within 5 s.
+pub const OUTAGE_REPORT_MS: u64 = 4000;
+
+/// A node reports another group without a known leader after this long: longer than an election and a gossip round.
+pub const GROUP_UNREACHABLE_REPORT_MS: u64 = 2500;
+
+/// A node counts as missing writes once it has taken this long to apply a committed entry.
+pub const ENTRY_OVERDUE_MS: u64 = 1000;
+
+/// After this long without a quorum, a node disconnects the subscribers that it had, since they may be missing messages.
+pub const SUBSCRIBER_CUT_OFF_MS: u64 = 5000;
+
 const _: () = assert!(PEER_TIMEOUT_CHECK_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 
 /// How many heartbeat intervals a leader must be silent for, at least, before an early election. A leader whose core is

@@ -125,6 +125,12 @@ impl VoterClient {
         }
     }
 
+    /// See [`RaftTransport::can_replicate_to`].
+    pub(super) fn can_replicate_to(&self, id: u64) -> bool {
+        self.transport_to(id)
+            .is_none_or(|(peers, voter)| peers.can_replicate_to(&voter))
+    }
+
     /// See [`RaftTransport::set_waives_lease`].
     pub(super) fn set_waives_lease(&self, waives: bool) {
         if let Some(peers) = &*self.peers.borrow() {
@@ -207,7 +213,7 @@ impl Group {
         let (requests, round_trip) = self.voter_client.nearest_voters(others, missing)?;
         let timeout = (round_trip * READ_INDEX_FALLBACK_ROUND_TRIPS)
             .max(Duration::from_millis(READ_INDEX_FALLBACK_MS_MIN));
-        let timeout = timeout.min(self.lease() / 4);
+        let timeout = timeout.min(self.lease() / 2);
         let requests = requests
             .iter()
             .map(|id| self.voter_client.confirm(*id, vote, timeout));

@@ -196,7 +196,7 @@ impl Group {
         let vote = Vote::new(leader.leader_id.term + 1, *self.raft.node_id());
         let last = self.log_end().map(LogId::from);
         let ask = async |id| {
-            let (request, timeout) = (VoteRequest::new(vote, last), self.lease() / 4);
+            let (request, timeout) = (VoteRequest::new(vote, last), self.lease() / 2);
             let is_granted = self.voter_client.pre_vote(id, request, timeout).await;
             is_granted.then_some(id)
         };

@@ -86,8 +86,8 @@ impl Group {
         Ok(())
     }
 
-    /// Resolves once node `id` has confirmed this leader, or has accepted an append that was sent after `mark`. On a
-    /// link slower than the heartbeat interval only the former happens, and on an early release only the latter.
+    /// Resolves once node `id` has confirmed this leader, or has accepted an append that was sent after `mark`. An
+    /// early release does only the latter.
     async fn wait_for_response(&self, id: u64, mark: SendWatermark) {
         let acks = &self.vote_state.acks;
         let mut events = acks.subscribe();

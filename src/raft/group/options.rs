@@ -17,8 +17,7 @@ pub struct GroupOptions {
     /// The initial voters, used only if this node's log is empty. All of them must get the same list. If it is empty,
     /// the node waits for a leader to add it, or for [`initialize`](super::Group::initialize).
     pub initial_voters: Vec<Member>,
-    /// The leader's heartbeat interval. It must exceed the round-trip time, because an ack is ignored if it arrives
-    /// after the next heartbeat is due.
+    /// The leader's heartbeat interval. If a round trip takes longer, heartbeats follow each other at that pace.
     pub heartbeat_ms: u64,
     /// Bounds of the election timeout. The upper bound is also the leader's lease, and how long a leader remains leader
     /// without responses from a quorum.

@@ -69,6 +69,7 @@ impl Group {
             addresses: addresses.clone(),
             acks: vote_state.acks.clone(),
             in_sync: vote_state.in_sync.clone(),
+            heartbeat_timeout: options.lease(),
         };
         let (log, pending_io) = (Rc::downgrade(&log), store.pending_io());
         let raft = Raft::new(options.node_id, config, network, store, machine).await;

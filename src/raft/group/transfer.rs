@@ -128,7 +128,7 @@ impl Group {
             for voter in &reachable {
                 if self
                     .voter_client
-                    .would_accept_leadership(*voter, self.lease() / 4)
+                    .would_accept_leadership(*voter, self.lease() / 2)
                     .await
                 {
                     return Ok(*voter);
@@ -166,7 +166,13 @@ impl Group {
         let declines = self.vote_state.is_shutting_down.get()
             || self.vote_state.declines_leadership.get()
             || self.vote_state.is_witness;
-        self.is_voting() && !declines && self.failure().is_none()
+        self.is_voting() && !declines && self.failure().is_none() && self.can_replicate_to_quorum()
+    }
+
+    fn can_replicate_to_quorum(&self) -> bool {
+        let voters = self.voter_peers().into_iter().map(|(id, _)| id);
+        let cut_off = Vec::from_iter(voters.filter(|id| !self.voter_client.can_replicate_to(*id)));
+        cut_off.is_empty() || self.is_quorum(|voter| !cut_off.contains(&voter))
     }
 
     /// Sets whether this node declines leadership transfers. It still campaigns if there is no leader.

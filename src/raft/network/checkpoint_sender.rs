@@ -24,7 +24,8 @@ use futures::StreamExt;
 use openraft::raft::SnapshotResponse;
 
 use super::connection_class::{ConnectionClass, RequestKind};
-use super::link::{LinkTarget, ResponseReceiver, await_response};
+use super::dial::LinkTarget;
+use super::link::{ResponseReceiver, await_response};
 use super::requests::read_response;
 use super::transport::Transport;
 use crate::base::limits::PEER_CHECKPOINT_WINDOW_BYTES;

@@ -21,6 +21,10 @@ pub(super) enum ConnectionClass {
     NodeRpc,
     /// Replication of eventually consistent databases, which may be bulky but is not latency-sensitive.
     EventualDatabases,
+    /// A connection to another node, through this one; see [`tunnel`](super::tunnel). From cluster version 4 on.
+    Tunnel,
+    /// The keys of a slot move. From cluster version 4 on.
+    MovePieces,
 }
 
 /// The kind of a request. The discriminant is the `kind` byte of its frame. A response is matched to its request by the
@@ -44,6 +48,10 @@ pub(super) enum RequestKind {
     /// An append or heartbeat of a leader that serves no lease reads. Sent from cluster version 3 on.
     AppendWithoutLease = 11,
     HeartbeatWithoutLease = 12,
+    /// The response echoes the payload. Sent from cluster version 4 on, like the next.
+    Probe = 13,
+    /// Asks the receiver to connect to the node whose address is the payload.
+    OpenTunnel = 14,
     /// Asks whether the receiver would accept a leadership transfer.
     WouldAcceptLeadership = 30,
 }
@@ -52,6 +60,8 @@ pub(super) enum RequestKind {
 pub(super) const RESPONSE: u8 = 128;
 /// The frame kind of a rejection. The payload is the reason.
 pub(super) const REFUSAL: u8 = 129;
+/// The kind of an empty, unsolicited frame: the follower that sends it cannot call its leader.
+pub(super) const CALLS_FAIL: u8 = 130;
 
 impl ConnectionClass {
     pub(super) fn to_byte(self) -> u8 {
@@ -61,6 +71,8 @@ impl ConnectionClass {
             ConnectionClass::CheckpointTransfer => 3,
             ConnectionClass::NodeRpc => 4,
             ConnectionClass::EventualDatabases => 5,
+            ConnectionClass::Tunnel => 6,
+            ConnectionClass::MovePieces => 7,
         }
     }
 
@@ -71,6 +83,8 @@ impl ConnectionClass {
             ConnectionClass::CheckpointTransfer,
             ConnectionClass::NodeRpc,
             ConnectionClass::EventualDatabases,
+            ConnectionClass::Tunnel,
+            ConnectionClass::MovePieces,
         ];
         all.into_iter().find(|class| class.to_byte() == number)
     }
@@ -90,15 +104,20 @@ impl ConnectionClass {
                 RequestKind::PreVote,
                 RequestKind::TransferLeader,
             ],
-            ConnectionClass::Entries => &[RequestKind::Append, RequestKind::AppendWithoutLease],
+            ConnectionClass::Entries => &[
+                RequestKind::Append,
+                RequestKind::AppendWithoutLease,
+                RequestKind::Probe,
+            ],
             ConnectionClass::CheckpointTransfer => &[
                 RequestKind::StartCheckpoint,
                 RequestKind::CheckpointChunk,
                 RequestKind::InstallCheckpoint,
             ],
-            ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => {
-                &[RequestKind::NodeRpc]
-            }
+            ConnectionClass::NodeRpc
+            | ConnectionClass::EventualDatabases
+            | ConnectionClass::MovePieces => &[RequestKind::NodeRpc, RequestKind::Probe],
+            ConnectionClass::Tunnel => &[RequestKind::OpenTunnel],
         };
         let kind = kinds.iter().find(|kind| **kind as u8 == number);
         kind.copied().ok_or(FrameError::UnexpectedKind(number))
@@ -107,20 +126,23 @@ impl ConnectionClass {
     /// The maximum payload size of a frame on this class of connection.
     pub(super) fn frame_bytes_max(self) -> usize {
         match self {
-            ConnectionClass::Votes => PEER_VOTE_BYTES_MAX,
+            ConnectionClass::Votes | ConnectionClass::Tunnel => PEER_VOTE_BYTES_MAX,
             ConnectionClass::CheckpointTransfer => PEER_CHUNK_BYTES_MAX,
             ConnectionClass::Entries
             | ConnectionClass::NodeRpc
-            | ConnectionClass::EventualDatabases => PEER_FRAME_BYTES_MAX,
+            | ConnectionClass::EventualDatabases
+            | ConnectionClass::MovePieces => PEER_FRAME_BYTES_MAX,
         }
     }
 
     /// The maximum size of the receive buffer on the side that reads requests.
     pub(super) fn request_buffer_bytes(self) -> usize {
         match self {
-            ConnectionClass::Votes => 4 * 1024,
+            ConnectionClass::Votes | ConnectionClass::Tunnel => 4 * 1024,
             ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => 64 * 1024,
-            ConnectionClass::Entries | ConnectionClass::CheckpointTransfer => 256 * 1024,
+            ConnectionClass::Entries
+            | ConnectionClass::CheckpointTransfer
+            | ConnectionClass::MovePieces => 256 * 1024,
         }
     }
 
@@ -129,18 +151,26 @@ impl ConnectionClass {
         match self {
             ConnectionClass::Votes
             | ConnectionClass::Entries
-            | ConnectionClass::CheckpointTransfer => 4 * 1024,
+            | ConnectionClass::CheckpointTransfer
+            | ConnectionClass::Tunnel
+            | ConnectionClass::MovePieces => 4 * 1024,
             ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => 64 * 1024,
         }
     }
 
-    /// How long a connection with pending requests may receive nothing before it is considered dead.
+    /// Whether a fault of such a link has consequences; see [`repair`](super::repair).
+    pub(super) fn is_repaired(self) -> bool {
+        self.decode_kind(RequestKind::Probe as u8).is_ok()
+    }
+
+    /// How long a connection with pending requests may make no progress before it is considered dead.
     pub(super) fn response_timeout(self) -> Duration {
         Duration::from_millis(match self {
-            ConnectionClass::Votes => PEER_VOTE_TIMEOUT_MS,
+            ConnectionClass::Votes | ConnectionClass::Tunnel => PEER_VOTE_TIMEOUT_MS,
             ConnectionClass::Entries
             | ConnectionClass::CheckpointTransfer
-            | ConnectionClass::NodeRpc => PEER_CALL_TIMEOUT_MS,
+            | ConnectionClass::NodeRpc
+            | ConnectionClass::MovePieces => PEER_CALL_TIMEOUT_MS,
             ConnectionClass::EventualDatabases => PEER_EVENTUAL_TIMEOUT_MS,
         })
     }

@@ -76,6 +76,7 @@ fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
     let accepted = InboundConnection {
         stream: stream.clone(),
         peer_id: None,
+        class: None,
         accepted_at: Instant::now(),
         outbox: outbox.clone(),
     };
@@ -88,8 +89,12 @@ fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
         if let Some((hello, channel, reader)) = authenticated {
             if let Some(accepted) = shared.inbound.borrow_mut().get_mut(&connection_id) {
                 accepted.peer_id = Some(hello.from);
+                accepted.class = Some(hello.class);
             }
-            serve(&shared, (connection_id, outbox), hello, &channel, reader).await;
+            match hello.class {
+                ConnectionClass::Tunnel => super::tunnel::serve(&shared, &channel, reader).await,
+                _ => serve(&shared, (connection_id, outbox), hello, &channel, reader).await,
+            }
         }
         stream.shutdown();
         shared.inbound.borrow_mut().remove(&connection_id);
@@ -280,6 +285,7 @@ impl PeerSession {
             return Ok(
                 match (kind, &*self.shared.call_handler_without_group.borrow()) {
                     (RequestKind::NodeRpc, Some(handler)) => handler.call(self.peer_id, payload),
+                    (RequestKind::Probe, _) => echo(payload),
                     _ => reject("this node is starting or stopping"),
                 },
             );
@@ -292,6 +298,8 @@ impl PeerSession {
                 let request = wire::decode_append_request(&payload).map_err(malformed)?;
                 self.dispatch_append(handlers, kind, request)?
             }
+            RequestKind::Probe => echo(payload),
+            RequestKind::OpenTunnel => return Err(FrameError::UnexpectedKind(kind as u8)),
             RequestKind::ConfirmLeader => {
                 let vote = wire::decode_leader_query(&payload).map_err(malformed)?;
                 self.check_sender(vote)?;
@@ -438,6 +446,10 @@ impl PeerSession {
 pub(super) fn reject(reason: &str) -> ResponseFuture {
     let reason = reason.to_string();
     async move { Err(reason) }.boxed_local()
+}
+
+fn echo(payload: Bytes) -> ResponseFuture {
+    async move { Ok(payload) }.boxed_local()
 }
 
 fn bool_response(yes: bool) -> ResponseFuture {

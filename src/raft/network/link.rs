@@ -6,11 +6,9 @@
 //! sent fail with `NoResponse`, and the rest with `NotSent`.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
-use std::io;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,97 +16,39 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use super::CallError;
-use super::admission::{HandshakeLimiter, PeerAuth};
 use super::channel::Channel;
 use super::connection::{Outbox, Reader};
-use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
+use super::connection_class::{CALLS_FAIL, ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::connections::PeerConnection;
-use super::counters::Counters;
+use super::dial::{ConnectError, DialError, Dialer, LinkTarget, LocalNode};
 use super::frame::{Frame, FrameError};
-use super::handshake::{self, Compatibility, HandshakeError, Hello};
-use crate::base::address::NodeAddress;
+use super::route::Route;
 use crate::base::limits::{
     CONNECT_FAILURE_VALID_MS, PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS,
-    PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
+    PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TIMEOUT_CHECK_MS,
 };
-use crate::base::metrics::Histogram;
-use crate::net::tls::Credentials;
 use crate::rt::CoreInstant;
-use crate::rt::net::{self, Stream};
-
-/// The local node's identity, credentials and statistics, shared by all connections.
-pub(super) struct LocalNode {
-    pub node_id: u64,
-    pub auth: PeerAuth,
-    /// Limits the number of inbound handshakes in progress.
-    pub handshake_limiter: Rc<HandshakeLimiter>,
-    pub tls: Arc<Credentials>,
-    pub counters: Rc<Counters>,
-    pub compatibility: Cell<Compatibility>,
-    /// Heartbeat round-trip times by node id.
-    pub round_trips: RefCell<BTreeMap<u64, Histogram>>,
-    /// Alternative addresses of members whose address may have changed, keyed by node id and the address that the Raft
-    /// membership records.
-    pub alternate_addresses: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
-}
-
-/// A link's destination. If `id` is 0, the link accepts whichever node listens at the address.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct LinkTarget {
-    pub id: u64,
-    pub address: NodeAddress,
-    pub class: ConnectionClass,
-}
+use crate::rt::net::Stream;
+use crate::rt::socket::TcpProgress;
 
 pub(super) struct Link {
-    local: Rc<LocalNode>,
-    target: LinkTarget,
+    pub dialer: Dialer,
+    pub route: RefCell<Route>,
+    /// Dropping it restarts the connection attempt in progress, on the current route.
+    dial_attempt: Cell<Option<oneshot::Sender<()>>>,
     state: RefCell<LinkState>,
     /// The queue of encoded requests that wait to be written to the socket.
     outbox: Outbox,
     pending_requests: RefCell<BTreeMap<u64, PendingRequest>>,
     next_request_id: Cell<u64>,
-    /// The times of the last request and response, on a clock that stops while the event loop is stalled. With real
+    /// The times of the last request, and of the last response or other progress, on a clock that stops while the event loop is stalled. With real
     /// time, a response that a busy event loop has not read yet would count as a timeout.
     last_request_at: Cell<CoreInstant>,
-    last_response_at: Cell<CoreInstant>,
+    last_progress_at: Cell<CoreInstant>,
     backoff_ms: Cell<u64>,
     has_connected_before: Cell<bool>,
-    /// Whether the next connection attempt uses the node's alternative address, if it has one.
-    try_alternate_address: Cell<bool>,
     /// When and why the last attempt to connect failed, if it did.
     connect_failure: RefCell<Option<(Instant, ConnectError)>>,
-}
-
-/// Why a connection to a peer could not be opened.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConnectError {
-    Unreachable(String),
-    /// The peer answers, but one side rejects the other, as for a wrong certificate or secret.
-    Handshake(String),
-}
-
-impl From<HandshakeError> for ConnectError {
-    fn from(error: HandshakeError) -> ConnectError {
-        match &error {
-            HandshakeError::Io(cause)
-                if !cause
-                    .get_ref()
-                    .is_some_and(|cause| cause.is::<rustls::Error>()) =>
-            {
-                ConnectError::Unreachable(error.to_string())
-            }
-            HandshakeError::WrongNodeId(_) => ConnectError::Unreachable(error.to_string()),
-            _ => ConnectError::Handshake(error.to_string()),
-        }
-    }
-}
-
-impl std::fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (ConnectError::Unreachable(reason) | ConnectError::Handshake(reason)) = self;
-        f.write_str(reason)
-    }
 }
 
 enum LinkState {
@@ -141,17 +81,17 @@ pub(super) type ResponseReceiver = oneshot::Receiver<Result<Bytes, CallError>>;
 impl Link {
     pub(super) fn new(local: Rc<LocalNode>, target: LinkTarget) -> Rc<Self> {
         Rc::new(Link {
-            local,
-            target,
+            dialer: Dialer::new(local, target),
+            route: RefCell::default(),
+            dial_attempt: Cell::new(None),
             state: RefCell::new(LinkState::Idle),
             outbox: Outbox::default(),
             pending_requests: RefCell::default(),
             next_request_id: Cell::new(1),
             last_request_at: Cell::new(CoreInstant::now()),
-            last_response_at: Cell::new(CoreInstant::now()),
+            last_progress_at: Cell::new(CoreInstant::now()),
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
             has_connected_before: Cell::new(false),
-            try_alternate_address: Cell::new(false),
             connect_failure: RefCell::default(),
         })
     }
@@ -178,7 +118,7 @@ impl Link {
             return not_sent("send queue full");
         }
         let id = self.next_request_id.get();
-        let bytes_max = self.target.class.frame_bytes_max();
+        let bytes_max = self.dialer.target.class.frame_bytes_max();
         let Some(frame_offset) = self.outbox.push(kind as u8, id, bytes_max, write_payload) else {
             return not_sent("the request is too large");
         };
@@ -208,7 +148,11 @@ impl Link {
         let _ = self.ensure_connected(now.real);
     }
 
-    fn ensure_connected(self: &Rc<Self>, now: Instant) -> Result<(), CallError> {
+    /// Starts to connect, unless the link is connected or backs off.
+    ///
+    /// # Errors
+    /// If it is down.
+    pub(super) fn ensure_connected(self: &Rc<Self>, now: Instant) -> Result<(), CallError> {
         let is_due = match &*self.state.borrow() {
             LinkState::Connecting | LinkState::Up(..) => return Ok(()),
             LinkState::Idle => true,
@@ -228,33 +172,27 @@ impl Link {
     }
 
     fn describe_target(&self) -> String {
-        match self.target.id {
-            0 => self.target.address.peer(),
-            id => format!("node {id} at {}", self.target.address.peer()),
+        match self.dialer.target.id {
+            0 => self.dialer.target.address.peer(),
+            id => format!("node {id} at {}", self.dialer.target.address.peer()),
         }
     }
 
     /// Runs one connection, from connect to close.
     async fn run_connection(self: Rc<Self>) {
-        let deadline = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
-        let connected = match net::with_timeout(deadline, self.connect()).await {
-            Some(connected) => connected,
-            None => Err(ConnectError::Unreachable("timed out".into())),
-        };
+        let connected = self.dial().await;
         let started = Instant::now();
-        self.connect_failure.replace(
-            connected
-                .as_ref()
-                .err()
-                .map(|error| (started, error.clone())),
-        );
+        let failure = connected.as_ref().err();
+        self.connect_failure
+            .replace(failure.map(|failure| (started, failure.error.clone())));
         let reason = match connected {
             Ok((channel, reader)) => {
                 let reason = self.exchange_frames(&channel, reader).await;
                 channel.stream().shutdown();
+                self.route.borrow_mut().on_closed(Instant::now());
                 reason
             }
-            Err(error) => error.to_string(),
+            Err(failure) => failure.error.to_string(),
         };
         // Reset the backoff after a connection that lasted a while.
         if started.elapsed() > Duration::from_millis(PEER_CONNECT_TIMEOUT_MS) {
@@ -263,58 +201,71 @@ impl Link {
         self.on_disconnect(&reason);
     }
 
-    /// Opens a connection and completes the handshake.
-    pub(super) async fn connect(&self) -> Result<(Channel, Reader), ConnectError> {
-        let address = self.next_address();
-        let found = net::resolve(&address.host, address.peer_port).await;
-        let found = found.map_err(|error| ConnectError::Unreachable(error.to_string()))?;
-        let mut refused = HandshakeError::NoCredentials;
-        for secret in self.local.auth.secrets() {
-            let stream = connect_any(&found, self.local.auth.allows_remote())
-                .await
-                .map_err(ConnectError::Unreachable)?;
-            match self.handshake(stream, &address.host, &secret).await {
-                Err(reason) if reason.may_be_wrong_secret() => refused = reason,
-                result => return Ok(result?),
+    /// Connects on the current route, and records the outcome in it.
+    async fn dial(&self) -> Result<(Channel, Reader), DialError> {
+        loop {
+            let (relay, started) = (self.route.borrow().relay().cloned(), Instant::now());
+            // A short append would pass for a heartbeat, so none is sent before large ones are known to arrive too.
+            let probes = self.dialer.target.class == ConnectionClass::Entries
+                && self.dialer.local.repairs_links()
+                && self.route.borrow().is_in_doubt();
+            let attempt = pin!(async {
+                match probes {
+                    true => self.dialer.connect_and_probe(None).await,
+                    false => self.dialer.connect(relay.as_ref()).await,
+                }
+            });
+            let (sender, restarted) = oneshot::channel();
+            self.dial_attempt.set(Some(sender));
+            let Either::Left((connected, _)) = select(attempt, restarted).await else {
+                continue;
+            };
+            let mut route = self.route.borrow_mut();
+            // The route has changed just as the attempt ended.
+            if route.relay() != relay.as_ref() {
+                continue;
             }
+            match &connected {
+                Ok(_) if probes => route.on_direct_probe_passed(),
+                Ok(_) => route.on_connected(),
+                Err(failure) => route.on_dial_failed(failure, started, Instant::now()),
+            }
+            return connected;
         }
-        Err(refused.into())
     }
 
-    /// The address to try next. Alternates between the target's address and its alternative address, if there is one.
-    fn next_address(&self) -> NodeAddress {
-        let known = (self.target.id, self.target.address.clone());
-        let try_moved = self
-            .try_alternate_address
-            .replace(!self.try_alternate_address.get());
-        let moved = self.local.alternate_addresses.borrow();
-        let found = moved.get(&known).filter(|_| try_moved).cloned();
-        found.unwrap_or(known.1)
-    }
-
-    async fn handshake(
-        &self,
-        stream: Stream,
-        host: &str,
-        secret: &[u8],
-    ) -> Result<(Channel, Reader), HandshakeError> {
-        let timeout = Duration::from_millis(PEER_TCP_TIMEOUT_MS);
-        stream.set_timeout(timeout).map_err(HandshakeError::Io)?;
-        let channel =
-            Channel::outbound(stream, self.local.tls.peers(), host).map_err(HandshakeError::Io)?;
-        let mut reader = Reader::new(channel.clone(), self.local.counters.clone());
-        let hello = Hello {
-            class: self.target.class,
-            from: self.local.node_id,
-            to: self.target.id,
-        };
-        let versions = self.local.compatibility.get();
-        handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
-        self.local
-            .handshake_limiter
-            .record_member_address(channel.stream());
-        reader.raise_limits(self.target.class, self.target.class.response_buffer_bytes());
-        Ok((channel, reader))
+    /// Makes further requests take the current route. If this link is connected, returns the link that replaces it.
+    /// Pending requests still get their responses, and the successor sends nothing before the peer has them all.
+    pub(super) fn switch_route(self: &Rc<Self>) -> Option<Rc<Link>> {
+        if !self.is_up() {
+            if let LinkState::Down(until, _) = &mut *self.state.borrow_mut() {
+                *until = Instant::now();
+            }
+            self.dial_attempt.set(None);
+            return None;
+        }
+        let successor = Link::new(self.dialer.local.clone(), self.dialer.target.clone());
+        successor.route.replace(self.route.take());
+        successor.state.replace(LinkState::Connecting);
+        let barrier = self.request(RequestKind::Probe, |_| {});
+        // With a full queue there is no barrier, and only closing keeps the requests in order.
+        if barrier.is_err() {
+            self.close();
+        }
+        let (retired, next) = (self.clone(), successor.clone());
+        crate::rt::spawn(async move {
+            // An error means that the connection has ended, as before any reconnect.
+            let _ = await_response(barrier).await;
+            next.run_connection().await;
+        });
+        crate::rt::spawn(async move {
+            while retired.is_up() && !retired.pending_requests.borrow().is_empty() {
+                crate::rt::sleep(Duration::from_millis(PEER_TIMEOUT_CHECK_MS)).await;
+                retired.close_if_dead_or_idle(CoreInstant::now());
+            }
+            retired.close();
+        });
+        Some(successor)
     }
 
     /// Sends and receives until the connection ends. Returns why it ended.
@@ -326,14 +277,15 @@ impl Link {
             }
             *state = LinkState::Up(channel.stream().clone(), Instant::now());
         }
-        self.last_response_at.set(CoreInstant::now());
+        self.last_progress_at.set(CoreInstant::now());
         if self.has_connected_before.replace(true) {
-            self.local
+            self.dialer
+                .local
                 .counters
                 .update(|counters| counters.reconnects += 1);
         }
-        let written = std::pin::pin!(self.outbox.write_to(channel, &self.local.counters));
-        let read = std::pin::pin!(self.read_responses(reader));
+        let written = pin!(self.outbox.write_to(channel, &self.dialer.local.counters));
+        let read = pin!(self.read_responses(reader));
         match select(written, read).await {
             Either::Left((Ok(()), _)) => "connection closed".to_string(),
             Either::Left((Err(error), _)) => error.to_string(),
@@ -345,9 +297,9 @@ impl Link {
         loop {
             match reader.next().await {
                 Ok(frame) => {
-                    self.last_response_at.set(CoreInstant::now());
+                    self.last_progress_at.set(CoreInstant::now());
                     if let Err(violation) = self.on_response(frame) {
-                        let counters = &self.local.counters;
+                        let counters = &self.dialer.local.counters;
                         counters.update(|counters| counters.protocol_errors += 1);
                         return violation.to_string();
                     }
@@ -364,14 +316,22 @@ impl Link {
                 let text = String::from_utf8_lossy(&frame.payload).into_owned();
                 Err(CallError::Refused(text))
             }
+            CALLS_FAIL => {
+                let mut reports = self.dialer.local.call_failure_reports.borrow_mut();
+                reports.insert(self.dialer.target.id, Instant::now());
+                return Ok(());
+            }
             kind => return Err(FrameError::UnexpectedKind(kind)),
         };
         // A response without a pending request is ignored.
         if let Some(pending) = self.pending_requests.borrow_mut().remove(&frame.id) {
             if pending.measures_rtt {
                 let ns = pending.queued_at.real.elapsed().as_nanos() as u64;
-                let mut round_trips = self.local.round_trips.borrow_mut();
-                round_trips.entry(self.target.id).or_default().record(ns);
+                let mut round_trips = self.dialer.local.round_trips.borrow_mut();
+                round_trips
+                    .entry(self.dialer.target.id)
+                    .or_default()
+                    .record(ns);
             }
             let _ = pending.response_sender.send(result);
         }
@@ -398,10 +358,10 @@ impl Link {
             let _ = request.response_sender.send(Err(error));
         }
         self.outbox.clear();
-        tracing::debug!("connection ({:?}) to {reason}", self.target.class);
+        tracing::debug!("connection ({:?}) to {reason}", self.dialer.target.class);
     }
 
-    /// Closes the connection if the peer has stopped responding, or the link is idle. Returns whether the link can be
+    /// Closes the connection if it makes no progress, or the link is idle. Returns whether the link can be
     /// removed.
     pub(super) fn close_if_dead_or_idle(&self, now: CoreInstant) -> bool {
         let unused = now - self.last_request_at.get() > Duration::from_millis(PEER_IDLE_MS);
@@ -410,13 +370,24 @@ impl Link {
             LinkState::Connecting => return false,
             LinkState::Idle | LinkState::Down(..) | LinkState::Closed => return unused,
         };
-        let timeout = self.target.class.response_timeout();
+        let timeout = self.dialer.target.class.response_timeout();
         let pending = self.pending_requests.borrow();
+        // Votes and heartbeats are small, and a busy peer's kernel acknowledges them too.
+        let is_watched = !pending.is_empty() && self.dialer.target.class != ConnectionClass::Votes;
+        match is_watched.then(|| stream.progress()) {
+            Some(TcpProgress::Transferring) => self.last_progress_at.set(now),
+            Some(TcpProgress::Stalled) if self.dialer.local.repairs_links() => {
+                self.route.borrow_mut().on_stalled(now.real);
+                stream.shutdown();
+                return false;
+            }
+            Some(TcpProgress::Stalled | TcpProgress::Quiet) | None => {}
+        }
         let oldest = pending
             .values()
             .find(|request| !request.no_timeout)
             .map(|request| request.queued_at);
-        let silent = now - self.last_response_at.get() > timeout;
+        let silent = now - self.last_progress_at.get() > timeout;
         let dead = silent && oldest.is_some_and(|since| now - since > timeout);
         if dead || (unused && pending.is_empty()) {
             stream.shutdown();
@@ -439,7 +410,7 @@ impl Link {
 
     /// Describes the connection, if it is up and the peer's id is known.
     pub(super) fn connection(&self) -> Option<PeerConnection> {
-        match (&*self.state.borrow(), self.target.id) {
+        match (&*self.state.borrow(), self.dialer.target.id) {
             (LinkState::Up(_, since), id) if id != 0 => {
                 Some(PeerConnection::new(id, true, *since, &self.outbox))
             }
@@ -456,28 +427,6 @@ impl Link {
     }
 }
 
-/// Connects to the first of `addresses` that accepts. Each address but the last gets only a fraction of the connect
-/// timeout, so that an address that drops packets cannot use up all of it.
-async fn connect_any(addresses: &[SocketAddr], has_credentials: bool) -> Result<Stream, String> {
-    let Some((last, others)) = addresses.split_last() else {
-        return Err("no known address".to_string());
-    };
-    let timeout_share = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS) / addresses.len() as u32;
-    for address in others {
-        if let Some(Ok(stream)) = net::with_timeout(timeout_share, Stream::connect(*address)).await
-        {
-            return Ok(stream);
-        }
-    }
-    let connected = Stream::connect(*last).await;
-    connected.map_err(|error| match error.kind() {
-        io::ErrorKind::ConnectionRefused if !last.ip().is_loopback() && !has_credentials => {
-            format!("{error}; a node without a cluster-secret may listen on loopback only")
-        }
-        _ => error.to_string(),
-    })
-}
-
 /// Awaits a request's response, or returns the error from queueing it.
 pub(super) async fn await_response(
     requested: Result<ResponseReceiver, CallError>,
@@ -485,33 +434,5 @@ pub(super) async fn await_response(
     match requested?.await {
         Ok(response) => response,
         Err(_canceled) => Err(CallError::NoResponse("this node is stopping".into())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connect_any_reaches_the_next_address_in_time_if_one_is_unresponsive() {
-        net::run_test(async {
-            let any = "127.0.0.1:0".parse().unwrap();
-            // A listener with a full backlog drops further connection attempts.
-            let full = crate::rt::socket::listen(any, 0).unwrap();
-            let unresponsive = full.local_addr().unwrap();
-            let timeout = Duration::from_millis(50);
-            let mut queued = Vec::new();
-            while let Ok(stream) = std::net::TcpStream::connect_timeout(&unresponsive, timeout) {
-                queued.push(stream);
-            }
-            let listener = net::Listener::bind(any).unwrap();
-            let addresses = [unresponsive, listener.address().unwrap()];
-            let time = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
-            let connected = net::with_timeout(time, connect_any(&addresses, true)).await;
-            let stream = connected
-                .expect("the connection is made before the timeout")
-                .unwrap();
-            assert_eq!(stream.peer(), Some(addresses[1]));
-        });
     }
 }

@@ -6,7 +6,7 @@
 //! receiving:  socket -> Reader -> PeerSession -> Group, PeerHandler or CheckpointReceiver
 //! ```
 //!
-//! A node listens on one port. It opens up to five connections to each peer, one per [connection
+//! A node listens on one port. It opens up to six connections to each peer, one per [connection
 //! class](connection_class::ConnectionClass) (kind of traffic), so that votes and heartbeats never wait for bulk
 //! traffic. A leader may open one more, on which a separate thread sends heartbeats while the event loop that runs Raft
 //! is busy ([`repeater`]). The connecting side sends requests, and the other side responds.
@@ -14,6 +14,9 @@
 //! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
 //! secret or certificates, connections from other machines are rejected ([`admission`]). Traffic is encrypted by TLS,
 //! or with keys derived from the secret ([`noise`]).
+//!
+//! A connection that stops delivering data is closed within a second. Calls then take a [`tunnel`] through a third node,
+//! and Raft sees a partition ([`repair`]).
 //!
 //! Invariants
 //! - Requests of one connection class to one node arrive in the order they were made, or not at all. Across a
@@ -43,6 +46,7 @@ mod connection;
 mod connection_class;
 mod connections;
 mod counters;
+mod dial;
 mod frame;
 mod handshake;
 mod inbound;
@@ -50,14 +54,17 @@ mod link;
 mod noise;
 mod peer_call;
 mod preconnect;
+mod repair;
 mod repeater;
 mod requests;
 pub mod response;
+mod route;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod tls_tests;
 mod transport;
+mod tunnel;
 
 use std::fmt;
 
@@ -69,8 +76,9 @@ pub use architecture::Architecture;
 pub use checkpoint_progress::CheckpointProgress;
 pub use connections::PeerConnection;
 pub use counters::TransportCounters;
-pub use link::ConnectError;
+pub use dial::ConnectError;
 pub use peer_call::PeerCall;
+pub use repair::LinkFault;
 pub use transport::{Transport, TransportOptions};
 
 /// Why a call to another node failed.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::connection_class::ConnectionClass;
-use super::link::LinkTarget;
+use super::dial::LinkTarget;
 use super::transport::TransportState;
 use crate::base::address::NodeAddress;
 use crate::base::limits::PEER_PRECONNECT_MS;

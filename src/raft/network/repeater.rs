@@ -33,12 +33,12 @@ use crate::base::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_TIMEOUT_MS, PEER_VOTE
 use crate::base::sync::Mutex;
 use crate::raft::types::{AppendResponse, Vote};
 use crate::raft::wire;
-use crate::rt::{self, CoreInstant, net};
+use crate::rt::{self, CoreInstant};
 
 use super::channel::Duplex;
 use super::connection_class::{RESPONSE, RequestKind};
+use super::dial::{Dialer, LinkTarget};
 use super::frame::{Deframer, put_frame};
-use super::link::{Link, LinkTarget};
 use super::transport::TransportState;
 
 /// The core's handle to the heartbeat thread.
@@ -111,11 +111,10 @@ impl HeartbeatRepeater {
         };
         connections.insert(target.clone(), attempt);
         drop(connections);
-        let link = Link::new(shared.local.clone(), target.clone());
+        let dialer = Dialer::new(shared.local.clone(), target.clone());
         let shared = shared.clone();
         rt::spawn(async move {
-            let connected = net::with_timeout(connect_timeout, link.connect()).await;
-            let Some(Ok((channel, reader))) = connected else {
+            let Ok((channel, reader)) = dialer.connect(None).await else {
                 return;
             };
             drop(reader);

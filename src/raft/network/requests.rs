@@ -1,7 +1,7 @@
 //! Sends openraft's RPCs over the TCP transport between nodes.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{FutureExt, LocalBoxFuture};
 use openraft::raft::{
@@ -10,14 +10,14 @@ use openraft::raft::{
 };
 
 use super::connection_class::{ConnectionClass, RequestKind};
-use super::link::{Link, LinkTarget, await_response};
+use super::dial::{Dialer, LinkTarget};
+use super::link::await_response;
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
 use crate::base::limits::{PEER_CONNECT_TIMEOUT_MS, PEER_EAGER_COMMIT_WINDOW_MS};
 use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
 use crate::raft::types::{AppendResponse, TypeConfig, Vote};
 use crate::raft::wire;
-use crate::rt::net;
 
 impl From<CallError> for io::Error {
     fn from(error: CallError) -> Self {
@@ -48,7 +48,15 @@ impl Transport {
         write: impl FnOnce(&mut Vec<u8>),
         read: fn(&[u8]) -> io::Result<T>,
     ) -> RpcFuture<T> {
-        let target = self.target(to, class);
+        let target = match kind {
+            RequestKind::Heartbeat
+            | RequestKind::HeartbeatWithoutLease
+            | RequestKind::PreVote
+            | RequestKind::Vote => self
+                .check_replication(to)
+                .and_then(|()| self.target(to, class)),
+            _ => self.target(to, class),
+        };
         let requested = target.and_then(|target| self.request(target, kind, write));
         let response = await_response(requested);
         response
@@ -132,16 +140,20 @@ impl RaftTransport for Transport {
     fn refuses_connection(&self, to: &Peer) -> LocalBoxFuture<'static, bool> {
         let target = self.target(to, ConnectionClass::Votes).ok();
         // The usual link would fail at once, because it is backing off.
-        let link = target.map(|target| Link::new(self.0.local.clone(), target));
-        let link = link.filter(|_| !self.0.is_stopping());
+        let dialer = target.map(|target| Dialer::new(self.0.local.clone(), target));
+        let dialer = dialer.filter(|_| !self.0.is_stopping());
         Box::pin(async move {
-            let Some(link) = link else {
+            let Some(dialer) = dialer else {
                 return false;
             };
-            let timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
-            let connected = net::with_timeout(timeout, link.connect()).await;
-            connected.is_some_and(|connected| connected.is_err())
+            let started = Instant::now();
+            let has_failed = dialer.connect(None).await.is_err();
+            has_failed && started.elapsed() < Duration::from_millis(PEER_CONNECT_TIMEOUT_MS)
         })
+    }
+
+    fn can_replicate_to(&self, to: &Peer) -> bool {
+        self.check_replication(to).is_ok()
     }
 
     fn set_waives_lease(&self, waives: bool) {

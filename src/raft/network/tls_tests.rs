@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::connection_class::ConnectionClass;
-use super::link::{Link, LinkTarget};
+use super::dial::{Dialer, LinkTarget};
 use super::repeater::HeartbeatConnection;
 use super::tests::{Node, options, stop, wait_until};
 use super::*;
@@ -162,8 +162,8 @@ fn detached_connection_works_with_and_without_tls() {
                 address: node2.address(),
                 class: ConnectionClass::Votes,
             };
-            let link = Link::new(node1.transport.0.local.clone(), target);
-            let (channel, reader) = link.connect().await.unwrap();
+            let dialer = Dialer::new(node1.transport.0.local.clone(), target);
+            let (channel, reader) = dialer.connect(None).await.unwrap();
             drop(reader);
             let mut connection =
                 HeartbeatConnection::new(channel.detach().unwrap(), Arc::default());

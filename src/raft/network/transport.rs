@@ -21,7 +21,7 @@ use crate::base::address::NodeAddress;
 use crate::base::error::Fatal;
 use crate::base::limits::{PEER_EAGER_COMMIT_WINDOW_MS, PEER_TIMEOUT_CHECK_MS};
 use crate::base::metrics::Histogram;
-use crate::catalog::version;
+use crate::catalog::{Feature, version};
 use crate::net::tls::Credentials;
 use crate::raft::Group;
 use crate::raft::applier::{Applier, VoteStore};
@@ -38,8 +38,10 @@ use super::checkpoint_receiver::CheckpointReceiver;
 use super::connection::Outbox;
 use super::connection_class::{ConnectionClass, RequestKind};
 use super::counters::{Counters, TransportCounters};
+use super::dial::{ConnectError, LinkTarget, LocalNode};
 use super::handshake::Compatibility;
-use super::link::{ConnectError, Link, LinkTarget, LocalNode, ResponseReceiver, await_response};
+use super::link::{Link, ResponseReceiver, await_response};
+use super::repair::RepairState;
 use super::repeater::{self, HeartbeatRepeater};
 use super::{CallError, PeerHandler};
 
@@ -82,6 +84,7 @@ pub(super) struct TransportState {
     /// The wildcard address of the other IP version. Cleared once binding it has been attempted.
     dual_stack_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<LinkTarget, Rc<Link>>>,
+    pub repair: RepairState,
     pub handlers: RefCell<Option<RequestHandlers>>,
     /// Handles calls on a node without a running Raft group.
     pub call_handler_without_group: RefCell<Option<Rc<dyn PeerHandler>>>,
@@ -110,8 +113,9 @@ pub(super) struct TransportState {
 /// A connection that a peer opened to this node.
 pub(super) struct InboundConnection {
     pub stream: Stream,
-    /// The peer's id; `None` until it has authenticated.
+    /// The peer's id and the connection's class; `None` until the peer has authenticated.
     pub peer_id: Option<u64>,
+    pub class: Option<ConnectionClass>,
     pub accepted_at: Instant,
     /// Queued responses.
     pub outbox: Rc<Outbox>,
@@ -180,11 +184,13 @@ impl Transport {
                 }),
                 round_trips: RefCell::default(),
                 alternate_addresses: RefCell::default(),
+                call_failure_reports: RefCell::default(),
             }),
             listeners: RefCell::new(vec![listener.clone()]),
             listen_address: SocketAddr::new(address.ip(), peer_port),
             dual_stack_address: Cell::new(has_second.then(|| SocketAddr::new(other, peer_port))),
             links: RefCell::default(),
+            repair: RepairState::default(),
             handlers: RefCell::default(),
             call_handler_without_group: RefCell::default(),
             last_call_received_at: RefCell::default(),
@@ -297,17 +303,29 @@ impl Transport {
         })
     }
 
+    /// As [`Transport::call_with_encoder`], but on the separate connection for the keys of slot moves.
+    ///
+    /// # Errors
+    /// As [`Transport::call`].
+    pub fn call_on_move_connection(
+        &self,
+        to: &NodeAddress,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
+        let class = match Feature::MoveConnection.is_in(self.cluster_version()) {
+            true => ConnectionClass::MovePieces,
+            false => ConnectionClass::NodeRpc,
+        };
+        self.call_with_class(class, to, encode)
+    }
+
     fn call_with_class(
         &self,
         class: ConnectionClass,
         to: &NodeAddress,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        let target = LinkTarget {
-            id: 0,
-            address: to.clone(),
-            class,
-        };
+        let target = LinkTarget::for_calls(to, class);
         let requested = self.request(target, RequestKind::NodeRpc, encode);
         Box::pin(await_response(requested))
     }
@@ -527,7 +545,7 @@ impl Drop for TaskGuard {
     }
 }
 
-/// Periodically closes dead and idle connections, until the transport stops.
+/// Periodically closes dead and idle connections and repairs links, until the transport stops.
 async fn close_stale_connections_loop(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
         crate::rt::sleep(Duration::from_millis(PEER_TIMEOUT_CHECK_MS)).await;
@@ -535,6 +553,7 @@ async fn close_stale_connections_loop(shared: Rc<TransportState>) {
         let mut links = shared.links.borrow_mut();
         links.retain(|_, link| !link.close_if_dead_or_idle(now));
         drop(links);
+        shared.repair_links(now.real);
         let oldest = shared.inbound.borrow().keys().min().copied();
         let is_needed = |fence: &u64| oldest.is_some_and(|oldest| oldest < *fence);
         shared

@@ -18,6 +18,7 @@ mod pipeline;
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, select};
 use futures::{Stream, StreamExt};
@@ -92,6 +93,11 @@ pub(super) trait RaftTransport {
         Box::pin(async { false })
     }
 
+    /// False if entries are known not to reach a node.
+    fn can_replicate_to(&self, _to: &Peer) -> bool {
+        true
+    }
+
     /// Sets whether appends and heartbeats tell the followers that the leader does without a lease.
     fn set_waives_lease(&self, _waives: bool) {}
 
@@ -158,6 +164,8 @@ pub(super) struct ClientFactory {
     pub addresses: MemberAddresses,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
+    /// Replaces openraft's timeout, the heartbeat interval, which a round trip may exceed.
+    pub heartbeat_timeout: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for ClientFactory {
@@ -172,6 +180,7 @@ impl RaftNetworkFactory<TypeConfig> for ClientFactory {
                 is_witness: node.is_witness,
             },
             addresses: self.addresses.clone(),
+            heartbeat_timeout: self.heartbeat_timeout,
             initial_peer: Peer {
                 id: target,
                 address: node.addr.clone(),
@@ -197,6 +206,7 @@ pub(super) struct PeerContext {
 pub(super) struct Client {
     context: PeerContext,
     addresses: MemberAddresses,
+    heartbeat_timeout: Duration,
     /// The peer's id and address when this client was created.
     initial_peer: Peer,
 }
@@ -242,12 +252,17 @@ impl RaftNetworkV2<TypeConfig> for Client {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
     {
-        let pipeline = Pipeline::new(self.context.clone(), self.peer(), input, option.hard_ttl());
+        let pipeline = Pipeline::new(
+            self.context.clone(),
+            self.peer(),
+            input,
+            self.heartbeat_timeout,
+        );
         Box::pin(async { Ok(pipeline.boxed_local()) })
     }
 

@@ -54,6 +54,10 @@ pub struct Process {
 pub enum Bug {
     /// A follower acknowledges entries before it has appended them to its log.
     AcknowledgeBeforeAppend,
+    /// A leader keeps sending heartbeats to a follower that its entries do not reach.
+    HeartbeatsCountAsProgress,
+    /// Calls never pass through a relay.
+    NoTunnels,
     /// Linearizable reads skip Raft's ReadIndex step.
     SkipReadIndex,
     /// A leader that confirms its leadership for a read (ReadIndex) counts the response to an append that it

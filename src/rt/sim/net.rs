@@ -2,7 +2,8 @@
 //!
 //! A connection consists of two one-way byte streams, called pipes. A pipe delivers in order, but each packet has a
 //! random latency, so packets of different connections overtake each other. A lost packet arrives late, as after a
-//! retransmission. A partitioned link delivers nothing until it is healed.
+//! retransmission. A partitioned link delivers nothing until it is healed. A packet that is too large for its
+//! link holds up its pipe in the same way.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,6 +17,8 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use super::{Process, Sleep, below, current, now_ns, world};
+use crate::base::limits::{LINK_STALL_MS, PEER_TCP_TIMEOUT_MS};
+use crate::rt::socket::TcpProgress;
 
 /// Bytes in flight on a pipe above which the sender waits.
 const PIPE_BYTES_MAX: usize = 256 * 1024;
@@ -31,6 +34,12 @@ pub struct NetLink {
     pub delay_us_max: u64,
     /// Packets per thousand that are lost and retransmitted.
     pub loss_permille: u64,
+    /// Larger packets are dropped, as with a wrong MTU.
+    pub packet_bytes_max: usize,
+    /// Packets to a listening port are dropped. The connections that the receiver has opened keep working.
+    pub is_port_blocked: bool,
+    /// The bandwidth of each connection; 0 is unlimited.
+    pub bytes_per_s: u64,
 }
 
 impl Default for NetLink {
@@ -40,6 +49,9 @@ impl Default for NetLink {
             delay_us_min: 50,
             delay_us_max: 400,
             loss_permille: 0,
+            packet_bytes_max: usize::MAX,
+            is_port_blocked: false,
+            bytes_per_s: 0,
         }
     }
 }
@@ -72,10 +84,14 @@ struct ListenerState {
 struct Pipe {
     from: Process,
     to: Process,
+    /// The sender has opened the connection.
+    is_to_listener: bool,
     /// Packets in flight, each with its arrival time in ns.
     packets: RefCell<VecDeque<(u64, Vec<u8>)>>,
     bytes_in_flight: Cell<usize>,
     last_arrival_ns: Cell<u64>,
+    /// When the sender first sent data while the opposite direction was cut.
+    unacknowledged_since_ns: Cell<Option<u64>>,
     /// Set once the sender has closed: the time at which the receiver sees EOF, after all data.
     eof_ns: Cell<Option<u64>>,
     /// The connection was reset: sends and receives fail.
@@ -87,13 +103,15 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn new(from: Process, to: Process) -> Rc<Pipe> {
+    fn new(from: Process, to: Process, is_to_listener: bool) -> Rc<Pipe> {
         let pipe = Rc::new(Pipe {
             from,
             to,
+            is_to_listener,
             packets: RefCell::default(),
             bytes_in_flight: Cell::new(0),
             last_arrival_ns: Cell::new(0),
+            unacknowledged_since_ns: Cell::new(None),
             eof_ns: Cell::new(None),
             is_reset: Cell::new(false),
             half_open: Cell::new(false),
@@ -117,17 +135,42 @@ impl Pipe {
         }
     }
 
-    /// The arrival time of a packet sent now.
-    fn arrival_ns(&self) -> u64 {
-        let at = now_ns().unwrap_or(0) + net_link(self.from.machine, self.to.machine).latency_ns();
-        let at = at.max(self.last_arrival_ns.get());
+    /// Whether the link drops the pipe's next packet, which has `bytes`.
+    fn drops(&self, bytes: usize) -> bool {
+        let link = net_link(self.from.machine, self.to.machine);
+        link.is_cut(self.is_to_listener) || bytes > link.packet_bytes_max
+    }
+
+    /// For how long the link has been dropping the pipe's first packet, or the acknowledgements of the `reverse` pipe.
+    fn stalled_ms(&self, reverse: &Pipe) -> u64 {
+        let first = self
+            .packets
+            .borrow()
+            .front()
+            .map(|(at, packet)| (*at, packet.len()));
+        let since_ns = match first {
+            Some((at, bytes)) if self.drops(bytes) || self.half_open.get() => Some(at),
+            _ => self
+                .unacknowledged_since_ns
+                .get()
+                .filter(|_| reverse.drops(0)),
+        };
+        since_ns.map_or(0, |ns| now_ns().unwrap_or(0).saturating_sub(ns) / 1_000_000)
+    }
+
+    /// The arrival time of a packet of `bytes` that is sent now.
+    fn arrival_ns(&self, bytes: usize) -> u64 {
+        let link = net_link(self.from.machine, self.to.machine);
+        let transfer_ns = (bytes as u64 * 1_000_000_000).checked_div(link.bytes_per_s);
+        let at = now_ns().unwrap_or(0) + link.latency_ns();
+        let at = at.max(self.last_arrival_ns.get()) + transfer_ns.unwrap_or(0);
         self.last_arrival_ns.set(at);
         at
     }
 
     fn send_eof(&self) {
         if self.eof_ns.get().is_none() {
-            self.eof_ns.set(Some(self.arrival_ns()));
+            self.eof_ns.set(Some(self.arrival_ns(0)));
         }
         self.wake();
     }
@@ -139,6 +182,10 @@ impl Pipe {
 }
 
 impl NetLink {
+    fn is_cut(&self, is_to_listener: bool) -> bool {
+        self.is_partitioned || self.is_port_blocked && is_to_listener
+    }
+
     fn latency_ns(&self) -> u64 {
         let spread = self.delay_us_max.saturating_sub(self.delay_us_min);
         let mut us = self.delay_us_min + below(spread + 1);
@@ -285,13 +332,16 @@ impl Stream {
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         check_descriptors()?;
         let (me, machine) = (current(), machine_of(address));
-        wait_for_packet_transit(me.machine, machine).await;
+        wait_for_packet_transit(me.machine, machine, true).await;
         let port = world().net.listeners.borrow().get(&address).cloned();
-        wait_for_packet_transit(machine, me.machine).await;
+        wait_for_packet_transit(machine, me.machine, false).await;
         let Some(port) = port.filter(|port| !port.closed.get()) else {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
-        let (outgoing, incoming) = (Pipe::new(me, port.owner), Pipe::new(port.owner, me));
+        let (outgoing, incoming) = (
+            Pipe::new(me, port.owner, true),
+            Pipe::new(port.owner, me, false),
+        );
         let accepted = Stream::new(&incoming, &outgoing, address_of(me.machine));
         port.backlog.borrow_mut().push_back(accepted);
         if let Some(acceptor) = port.acceptor_waker.take() {
@@ -304,6 +354,26 @@ impl Stream {
     /// Never fails; the signature matches the real implementation.
     pub fn set_timeout(&self, _timeout: Duration) -> io::Result<()> {
         Ok(())
+    }
+
+    pub fn progress(&self) -> TcpProgress {
+        let StreamInner {
+            outgoing, incoming, ..
+        } = &*self.0;
+        // A stall of the peer shows only once its kernel has given up the connection.
+        if outgoing.stalled_ms(incoming) >= LINK_STALL_MS
+            || incoming.stalled_ms(outgoing) >= PEER_TCP_TIMEOUT_MS
+        {
+            return TcpProgress::Stalled;
+        }
+        let is_busy = |pipe: &Pipe| {
+            net_link(pipe.from.machine, pipe.to.machine).bytes_per_s > 0
+                && Some(pipe.last_arrival_ns.get()) > now_ns()
+        };
+        match is_busy(outgoing) || is_busy(incoming) {
+            true => TcpProgress::Transferring,
+            false => TcpProgress::Quiet,
+        }
     }
 
     /// # Errors
@@ -351,7 +421,12 @@ impl Stream {
         if self.0.closed.get() {
             return ReceivePoll::Ready(Ok(0));
         }
-        if net_link(pipe.from.machine, pipe.to.machine).is_partitioned {
+        if pipe.drops(
+            pipe.packets
+                .borrow()
+                .front()
+                .map_or(0, |(_, packet)| packet.len()),
+        ) {
             return ReceivePoll::Pending(None);
         }
         let now = now_ns().unwrap_or(0);
@@ -396,6 +471,9 @@ impl Stream {
         })
         .await;
         if sent.is_ok() && !bytes.is_empty() {
+            let since_ns = pipe.unacknowledged_since_ns.get().or(now_ns());
+            pipe.unacknowledged_since_ns
+                .set(since_ns.filter(|_| self.0.incoming.drops(0)));
             // Sometimes split the bytes into two packets.
             let split_at = match below(8) {
                 0 => 1 + below(bytes.len() as u64) as usize,
@@ -403,7 +481,7 @@ impl Stream {
             };
             for packet in [&bytes[..split_at], &bytes[split_at..]] {
                 if !packet.is_empty() {
-                    let packet = (pipe.arrival_ns(), packet.to_vec());
+                    let packet = (pipe.arrival_ns(packet.len()), packet.to_vec());
                     pipe.packets.borrow_mut().push_back(packet);
                 }
             }
@@ -454,9 +532,9 @@ fn address_of(machine: u64) -> SocketAddr {
 }
 
 /// Waits as long as one packet takes between two machines, retransmitting while they are partitioned.
-async fn wait_for_packet_transit(from: u64, to: u64) {
+async fn wait_for_packet_transit(from: u64, to: u64, is_to_listener: bool) {
     sleep_exact(net_link(from, to).latency_ns()).await;
-    while net_link(from, to).is_partitioned {
+    while net_link(from, to).is_cut(is_to_listener) {
         sleep_exact(RETRANSMIT_TIMEOUT_US * 1000).await;
     }
 }
