@@ -25,8 +25,8 @@ pub const MOVE_STEP_ID: u16 = 680;
 /// `__owners table`: merges a table of owners into the group's. A shard that is dropping keys finishes first, because
 /// the group may regain their slots.
 pub const ADOPT_OWNERS_ID: u16 = 681;
-/// `__export attempt step`: one step of the export on each shard: `start`, `scan`, `short-scan`, `pass` or `continue`.
-/// Returns for each shard a chunk and the four numbers of its progress.
+/// `__export attempt step`: one step of the export on each shard: `start`, `scan`, `short-scan`, `pass` or `continue`;
+/// `status` exports nothing. Returns for each shard a chunk and the four numbers of its progress.
 pub const EXPORT_ID: u16 = 682;
 /// `__take attempt number is-last chunk..`: stores a piece, if it is the next one. Returns the import.
 pub const TAKE_ID: u16 = 683;
@@ -143,6 +143,7 @@ fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         b"short-scan" => (ExportStep::Scan, MOVE_STEP_KEYS / MOVE_SHORT_STEPS),
         b"pass" => (ExportStep::StartPass, MOVE_STEP_KEYS),
         b"continue" => (ExportStep::ContinuePass, MOVE_STEP_KEYS),
+        b"status" => (ExportStep::ContinuePass, 0),
         _ => return Err(Error::SYNTAX),
     };
     let mut out = Vec::new();

@@ -16,7 +16,7 @@ use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::AttemptId;
 use crate::command::move_step::{MoveStep, next, words};
-use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID};
+use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
 use crate::command::mutation;
 use crate::net::resp;
 use crate::net::resp::owned::Reply;
@@ -145,7 +145,8 @@ impl LeaderCalls {
         })
     }
 
-    /// Sends `request` to the leader of `group` at once. Requests to one leader run in the order in which they are sent.
+    /// Sends `request` to the leader of `group` at once. The pieces of a move have their own connection. They run in the
+    /// order in which they are sent to one leader, and so do the other requests.
     pub fn send_to_leader(
         self: &Rc<Self>,
         group: u16,
@@ -156,7 +157,7 @@ impl LeaderCalls {
         let Some((leader, address)) = self.node.leader_of(group) else {
             return Box::pin(ready(no_leader()));
         };
-        let call = self.node.call_node_with_encoder(&address, |out| {
+        let encode = |out: &mut Vec<u8>| {
             out.put_slice(&self.node.request_header(PeerCall::MoveSlots));
             out.put_u16_le(group);
             mutation::write_slices(
@@ -166,7 +167,15 @@ impl LeaderCalls {
                 0,
                 &request.arguments(),
             );
-        });
+        };
+        let call = match request.id {
+            TAKE_ID => self
+                .node
+                .rpc()
+                .transport
+                .call_on_move_connection(&address, encode),
+            _ => self.node.call_node_with_encoder(&address, encode),
+        };
         Box::pin(async move {
             match calls.decode_move_response(call.await) {
                 Some(Reply::Error(text)) => Err(MoveError::from_text(&text)),

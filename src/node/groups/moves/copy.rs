@@ -2,7 +2,7 @@
 //! meanwhile, and a last pass while the slots are paused (`data/keyspace/export.rs`).
 //!
 //! Each export step, or each series of short ones, becomes one numbered *piece*. The target stores only the next piece,
-//! so after any failure all unacknowledged ones are sent again.
+//! so after any failure all unacknowledged ones are sent again. Only the connection has a timeout, for lack of progress.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -12,8 +12,8 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS, MOVE_CALL_TIMEOUT_MS, MOVE_CHANGED_BYTES_SOFT,
-    MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS, MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
+    LOCK_TIMEOUT_MS, MOVE_CHANGED_BYTES_SOFT, MOVE_PIECES_IN_FLIGHT_MAX, MOVE_SHORT_STEPS,
+    MOVE_STEP_BYTES, SOURCE_COMMAND_BYTES_MAX,
 };
 use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
@@ -32,12 +32,15 @@ use crate::rt::{self, net};
 use super::Moves;
 use super::calls::parse_reply;
 use super::source::MoveEvent;
+use super::window::Window;
 
 struct Piece {
     number: u64,
     request: Request,
     response: LocalBoxFuture<'static, MoveResult<Reply>>,
     sent_at: Instant,
+    /// The id of the target's leader at that time.
+    sent_to: Option<u64>,
 }
 
 pub(super) struct Attempt<'a> {
@@ -47,6 +50,7 @@ pub(super) struct Attempt<'a> {
     term: u64,
     piece_count: u64,
     unacknowledged: VecDeque<Piece>,
+    window: Window,
     /// The target's record after the last acknowledged piece.
     import: Option<Import>,
     export: ExportProgress,
@@ -63,6 +67,7 @@ impl<'a> Attempt<'a> {
             term,
             piece_count: 0,
             unacknowledged: VecDeque::new(),
+            window: Window::default(),
             import: None,
             export: ExportProgress::default(),
             bytes: 0,
@@ -187,7 +192,7 @@ impl<'a> Attempt<'a> {
                 }
                 rt::sleep(remaining.min(5 * RETRY_INTERVAL)).await;
                 if remaining > 5 * RETRY_INTERVAL {
-                    self.send_steps(&["continue"], false).await?;
+                    self.send_steps(&["status"], false).await?;
                 }
             }
             due = due.min(Instant::now());
@@ -300,6 +305,7 @@ impl<'a> Attempt<'a> {
                 request,
                 response,
                 sent_at: Instant::now(),
+                sent_to: self.target_leader(),
             });
         }
         Ok(bytes)
@@ -331,33 +337,43 @@ impl<'a> Attempt<'a> {
         };
     }
 
-    /// Waits until at most `count` pieces are unacknowledged. Returns false if `deadline` passes first.
+    fn target_leader(&self) -> Option<u64> {
+        self.moves
+            .node
+            .leader_of(self.outgoing.target)
+            .map(|(id, _)| id)
+    }
+
+    fn is_window_full(&self) -> bool {
+        let pieces = self.unacknowledged.iter();
+        self.window
+            .is_full(pieces.map(|piece| piece.request.bytes()).sum())
+    }
+
+    /// Waits until at most `count` pieces are unacknowledged, and the window has room. Returns false if `deadline` passes
+    /// first.
     async fn await_acknowledgements(
         &mut self,
         count: usize,
         deadline: Option<Deadline>,
     ) -> MoveResult<bool> {
-        while self.unacknowledged.len() > count {
+        while self.unacknowledged.len() > count || self.is_window_full() {
             self.check_is_current()?;
             if deadline.is_some_and(Deadline::has_passed) {
                 return Ok(false);
             }
-            let bytes: usize = self
-                .unacknowledged
-                .iter()
-                .map(|piece| piece.request.bytes())
-                .sum();
-            let timeout =
-                Duration::from_millis(MOVE_CALL_TIMEOUT_MS + bytes as u64 / FORWARD_BYTES_PER_MS);
+            let leader = self.target_leader();
             let oldest = &mut self.unacknowledged[0];
             match net::with_timeout(RETRY_INTERVAL, &mut oldest.response).await {
-                None if oldest.sent_at.elapsed() < timeout => continue,
+                None if leader.is_none() || leader == oldest.sent_to => continue,
                 Some(Ok(reply)) => {
                     let import: Import = parse_reply(&reply)?;
                     if import.piece_count + 1 < oldest.number {
                         return invalid("the target has lost a part of the copy");
                     }
                     if import.piece_count >= oldest.number {
+                        self.window
+                            .on_acknowledged(oldest.request.bytes(), oldest.sent_at.elapsed());
                         self.unacknowledged.pop_front();
                         self.import = Some(import);
                         continue;
@@ -372,7 +388,9 @@ impl<'a> Attempt<'a> {
                 self.moves.leader_calls.find_leader(self.outgoing.target),
             )
             .await;
+            let leader = self.target_leader();
             for piece in &mut self.unacknowledged {
+                piece.sent_to = leader;
                 piece.response = self
                     .moves
                     .leader_calls

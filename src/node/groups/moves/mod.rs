@@ -5,7 +5,7 @@
 //! | `command` | `RAFT MOVE`, `RAFT RETIRE` and `RAFT SLOTSIZES`, on the client's node |
 //! | `calls` | serves the requests by which any node asks a group's leader for its part |
 //! | `source` | decides what the source's leader does next, without I/O |
-//! | `task`, `copy` | perform those actions; `copy` sends the keys |
+//! | `task`, `copy`, `window` | perform those actions; `copy` sends the keys, as fast as `window` allows |
 //! | this file | what else a leader does: it ends an orphaned import, and adopts what others know of slot owners |
 //!
 //! Every task derives its next step from the log, so a new leader continues where the last one stopped.
@@ -17,6 +17,7 @@ mod source;
 #[cfg(test)]
 mod source_tests;
 mod task;
+mod window;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
