@@ -7,8 +7,9 @@
 //!
 //! All members of a group without a leader are probed on every tick. If a node at one of those addresses has lost its
 //! state, the probe also tells it that the address belongs to this cluster (`cluster/bootstrap_guard.rs`, `survey.rs`).
-//! A node that is queried by an unknown group, or by a group in a newer epoch, queries the caller in return. A forced
-//! recovery starts a new *epoch* of a group, which replaces the members that took no part in it.
+//! A node that is queried by an unknown group, by a group in a newer epoch, or by an unknown member of a group that it
+//! has lost, queries the caller in return. A forced recovery starts a new *epoch* of a group, which replaces the
+//! members that took no part in it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -279,7 +280,7 @@ impl Gossip {
         let may_be_outdated = known != Some(caller.epoch)
             || self.node.map().may_claim_next_groups_slots(caller.group);
         let response = ok_response(&self.encode_reports(full_map || may_be_outdated));
-        if known < Some(caller.epoch) {
+        if known < Some(caller.epoch) || self.has_lost_track_of(&caller) {
             rt::spawn(async move {
                 // Query the caller in return. Omit this node's identity, or two nodes that do not know each other would
                 // query each other endlessly.
@@ -295,6 +296,15 @@ impl Gossip {
             });
         }
         response
+    }
+
+    /// Whether the caller's group has no known leader, and may have none of the members that this node polls.
+    fn has_lost_track_of(&self, caller: &GossipCaller) -> bool {
+        let map = self.node.map();
+        let mut members = map.members().filter(|(group, _)| *group == caller.group);
+        caller.group != self.node.group().id()
+            && map.leader(caller.group).is_none()
+            && members.all(|(_, member)| member.address != caller.address)
     }
 
     /// Encodes the report of this node's group and, with `full_map`, those of all others.
@@ -330,6 +340,10 @@ impl Gossip {
             .members()
             .map(|(group, peer)| (group, peer.id, peer.address.clone()));
         self.node.rpc().relay.set_group_nodes(members.collect());
+        let nodes = map
+            .members()
+            .map(|(_, peer)| (peer.id, peer.address.clone()));
+        self.node.rpc().transport.set_group_nodes(nodes.collect());
     }
 
     pub fn gossip_when_due(self: &Rc<Self>) {
