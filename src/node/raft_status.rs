@@ -56,6 +56,8 @@ pub struct Degradation {
     pub withholds_vote: bool,
     /// There is no leader, and this node or a peer withholds its vote.
     pub are_votes_withheld: bool,
+    /// Committed entries reach this node late or not at all.
+    pub misses_entries: bool,
     /// The leader no longer has this node as a member.
     pub is_removed: bool,
 }

@@ -205,6 +205,13 @@ impl Node {
             .load(std::sync::atomic::Ordering::Acquire)
     }
 
+    pub(crate) fn is_stalled_follower(&self) -> bool {
+        self.0
+            .node_state
+            .is_stalled_follower
+            .load(std::sync::atomic::Ordering::Acquire)
+    }
+
     /// Returns this node's view of the cluster, at most about 100 ms old: its id and role, the leader, and the members
     /// with their addresses. The role is `Down` once the node has stopped.
     pub fn cluster(&self) -> ClusterView {

@@ -80,6 +80,9 @@ async fn not_ready_reason(state: &HttpState, leader: bool, linearizable: bool) -
                 .to_string(),
         );
     }
+    if state.node.is_stalled_follower() {
+        return Some("requests through this node make no progress".into());
+    }
     state.has_caught_up.set(true);
     (leader && !state.node.is_leader()).then(|| format!("not the leader: a {}", cluster.role))
 }

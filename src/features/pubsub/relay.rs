@@ -266,6 +266,15 @@ impl Relay {
         Some(ok())
     }
 
+    /// Disconnects the subscribers that this node had when it lost contact with its group, at `since`. No node can report
+    /// a gap to it meanwhile.
+    pub fn on_cut_off(&self, since: Instant) {
+        let mut gap = Gap::all_channels();
+        gap.last_published_at = since;
+        self.inbox.borrow_mut().gaps.push(gap);
+        self.parker.notify();
+    }
+
     /// Handles another node's request to wait for scripts. Responds once this node has delivered the messages of all
     /// scripts up to the given Raft log index, has no subscribers, or the wait times out.
     pub fn handle_after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {

@@ -90,6 +90,11 @@ impl<K: Ord> ConditionLogLimiter<K> {
         self.0.get(key)?.since_ms
     }
 
+    /// The conditions that have ever held, and are not forgotten.
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
+        self.0.keys()
+    }
+
     /// Forgets the conditions for which `is_known` returns false, such as those of a removed member.
     pub fn retain(&mut self, is_known: impl Fn(&K) -> bool) {
         self.0.retain(|key, _| is_known(key));

@@ -27,6 +27,15 @@ const FLAG_WITH_TIME: u8 = 1;
 
 const VOTE_BYTES: usize = 16;
 
+/// The last read index that this node has received from a leader.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReceivedReadIndex {
+    pub term: u64,
+    pub index: u64,
+    /// How many it has received.
+    pub count: u64,
+}
+
 impl Rpc {
     pub(super) async fn run_read_round(self: Rc<Self>, round: u64) {
         let read = self.request_read_index(|| self.sequencer.slots_of_read_round(round));
@@ -74,6 +83,11 @@ impl Rpc {
         let mut response = parse_ok(&response)?;
         let index = response.read_u64()?;
         let leader_ms = response.read_u64();
+        self.last_read_index.update(|last| ReceivedReadIndex {
+            term: raft_status.term,
+            index,
+            count: last.count + 1,
+        });
         // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
         if let Some(leader_ms) = leader_ms
             && self.group.status().term == raft_status.term

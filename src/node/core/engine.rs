@@ -328,6 +328,13 @@ impl Engine {
         }
     }
 
+    /// On the Raft core: whether this node has a leader, but its requests make no progress.
+    pub fn is_stalled_follower(&self) -> bool {
+        self.raft
+            .as_ref()
+            .is_some_and(RaftCore::is_stalled_follower)
+    }
+
     /// The error that a client gets for `failure`, with the code that `no-quorum-error` selects.
     #[cold]
     pub(in crate::node) fn refusal_error(&self, failure: impl Into<Failure>) -> Failure {

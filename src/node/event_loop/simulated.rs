@@ -28,6 +28,7 @@ use crate::node::core::message::Message;
 use crate::node::core::shared::SharedState;
 use crate::node::groups::Groups;
 use crate::node::groups::moves::MoveCommand;
+use crate::node::health::{NodeInfo, ProbeError, Report, Survey};
 use crate::node::order::entry;
 use crate::node::raft_core::{PersistentState, recover_with_storage, start_raft_with_storage};
 use crate::raft::{Group, GroupState, MembershipChangeError};
@@ -452,4 +453,18 @@ impl<W: SimulatedClients> CoreIo for SimulatedCore<W> {
     fn flush(&mut self, _now_ms: u64) {
         self.clients.borrow_mut().flush();
     }
+}
+
+/// The problems that `quorate status` finds in a node's replies to `INFO` and `INFO members`, if it reaches no other
+/// node.
+pub fn health_problems(info: &str, members: &str) -> Vec<String> {
+    let mut survey = Survey::new(NodeInfo::parse(info), Default::default());
+    survey.record_text(members);
+    for address in survey.missing_addresses() {
+        survey.record(&address, Err(ProbeError::Unreachable(address.clone())));
+    }
+    let problems = Report::new(&survey, u64::MAX).problems.into_iter();
+    problems
+        .map(|problem| format!("{}: {}", problem.kind.name, problem.message))
+        .collect()
 }

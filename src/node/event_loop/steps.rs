@@ -60,13 +60,15 @@ impl Engine {
         if let Some(raft) = &self.raft {
             self.memory.sample();
             raft.tick(self.config.checkpoint_log_bytes());
+            raft.track_outages(&self.catalog);
             raft.poll_digests(self.outbox.routing.usage.range_prefix_bits_min());
             match self.startup.is_serving {
                 true => self.propose_catalog_change(),
                 false => self.serve_when_ready(),
             }
         }
-        let misses_writes = !self.has_quorum() || self.is_quarantined();
+        let misses_writes =
+            !self.has_quorum() || self.is_quarantined() || self.status.degraded.misses_entries;
         self.outbox
             .tracking
             .invalidate_all_if_isolated(misses_writes, self.now_ms);

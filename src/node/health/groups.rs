@@ -3,6 +3,7 @@
 use crate::base::slot_set::SlotSet;
 
 use super::member::Member;
+use super::outages;
 use super::problem::{Kind, Problem};
 use super::report::Report;
 use super::survey::{InfoRecord, NodeInfo, ProbeError, Survey};
@@ -60,6 +61,20 @@ pub(super) fn add_groups(report: &mut Report, survey: &Survey, lag_max: u64) {
         });
     }
     summarize(report, survey.seed.is_set("cluster_forming"));
+    // A group without a leader has a problem of its own.
+    for target in report
+        .groups
+        .iter()
+        .filter(|group| group.report.leader.is_some())
+    {
+        let nodes = report
+            .groups
+            .iter()
+            .flat_map(|group| survey.responders(group.id));
+        report
+            .problems
+            .extend(nodes.filter_map(|node| outages::unreachable_group(node, target.id)));
+    }
 }
 
 /// Collects the groups' problems, notes and events, and adds the problems that span groups.
@@ -233,7 +248,12 @@ fn report_from_seed_view(survey: &Survey, id: u16, line: InfoRecord<'_>) -> Repo
         "ok" if !are_all_silent => report.leader = Some(line.get("leader").into()),
         _ => {
             let message = "no member answers, and no leader is known: its slots are not served";
-            report.problems.push(Problem::new(Kind::NO_QUORUM, message));
+            // The group may be healthy behind a partition, and a forced recovery would then lose its writes.
+            let kind = Kind {
+                next_step: "Run quorate status on one of its nodes. Start them, or restore the network to them.",
+                ..Kind::NO_QUORUM
+            };
+            report.problems.push(Problem::new(kind, message));
         }
     }
     let errors = addresses

@@ -7,7 +7,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `survey` | the nodes' fields, and which nodes remain to be asked |
-//! | `report`, `member`, `archive` | evaluate one Raft group |
+//! | `report`, `member`, `outages`, `archive` | evaluate one Raft group |
 //! | `groups` | adds the problems that span groups |
 //! | `problem` | the kinds of problems, each with its next step |
 //! | `json` | renders a report |
@@ -23,6 +23,7 @@ mod collector;
 mod groups;
 mod json;
 mod member;
+mod outages;
 mod problem;
 mod report;
 mod survey;
@@ -31,6 +32,7 @@ mod tests;
 
 pub use collector::SurveyCollector;
 pub use member::Member;
+pub use outages::Step;
 pub use problem::Health;
 pub use report::{Backup, Report};
 pub use survey::{InfoRecord, NOT_JOINED_MESSAGE, NodeInfo, ProbeError, Survey, client_address};

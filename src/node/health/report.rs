@@ -9,6 +9,7 @@ use crate::base::metrics::HealthInfo;
 use super::archive::Archive;
 use super::groups::{self, GroupClaim, GroupStatus};
 use super::member::{Member, SelfReport};
+use super::outages;
 use super::problem::{Health, Kind, Problem};
 use super::survey::{InfoRecord, NOT_JOINED_MESSAGE, NodeInfo, ProbeError, Survey, client_address};
 
@@ -217,8 +218,9 @@ impl Report {
         }
         let mut lines: Vec<InfoRecord<'_>> = view.members().collect();
         lines.sort_by_key(|line| line.get("address"));
+        let mut stalls = Vec::new();
         for line in lines {
-            report.add_member(line, view, survey, lag_max);
+            stalls.extend(report.add_member(line, view, survey, lag_max));
         }
         report
             .problems
@@ -231,6 +233,10 @@ impl Report {
                     .is_some_and(|one| one.kind == Kind::NO_QUORUM)
             });
             report.problems.extend(problem);
+        }
+        // Stalls are consequences of the problems above, if those make the group unavailable.
+        if report.health() != Health::Unavailable {
+            report.problems.append(&mut stalls);
         }
         Some(report)
     }
@@ -258,7 +264,14 @@ impl Report {
         ))
     }
 
-    fn add_member(&mut self, line: InfoRecord<'_>, view: &NodeInfo, survey: &Survey, lag_max: u64) {
+    /// Returns the member's stalled step, if it has one.
+    fn add_member(
+        &mut self,
+        line: InfoRecord<'_>,
+        view: &NodeInfo,
+        survey: &Survey,
+        lag_max: u64,
+    ) -> Option<Problem> {
         let (id, address) = (line.get("id"), client_address(line.get("address")));
         let probed = survey.result(address, Some(id));
         let node = probed
@@ -315,6 +328,7 @@ impl Report {
         self.notes
             .extend(error.map(|error| format!("cannot ask {}", error.message())));
         if let Some(node) = node {
+            self.problems.extend(outages::broken_links(node, address));
             self.events.extend(
                 node.list("node_event")
                     .filter_map(|event| parse_event(event, address)),
@@ -333,6 +347,7 @@ impl Report {
             }
         }
         self.members.push(member);
+        outages::stalled_step(node?, address)
     }
 }
 

@@ -92,6 +92,17 @@ fn each_self_reported_fault_is_one_problem() {
         (1, "node_memory_full:1", "memory_full"),
         (1, "node_bootstrapping:1", "forming"),
         (1, "node_lock_holders:8192", "slots_locked"),
+        (1, "node_outage0:script 4000", "script_busy"),
+        (1, "node_outage0:commit 4000", "commits_stalled"),
+        (1, "node_outage0:handover 4000", "move_stalled"),
+        (2, "node_outage0:read_index 4000", "member_stalled"),
+        (2, "node_outage0:apply 4000", "member_stalled"),
+        (2, "node_outage0:later_step 4000", "member_stalled"),
+        (
+            2,
+            "node_link_fault0:10.0.0.3:6379: timed out",
+            "link_broken",
+        ),
         (2, "log_failure:disk full", "log_failure"),
         (2, "node_disk_stalled:1", "disk_stalled"),
         (

@@ -4,6 +4,7 @@
 //!   that it cannot append to its own log, so it proxies its clients' requests to the leader: see `order::proxy`.
 //! - Disk stalled. A cluster member handles this like a full disk; a single node just waits.
 //! - Catching up after downtime or a full disk. The node proxies its clients' requests to the leader.
+//! - Uncallable: the leader reaches its followers, but they cannot forward requests to it. It transfers leadership.
 //! - Quarantine: see `quarantine.rs`.
 //! - Log failure: see [`Group::failure`].
 
@@ -12,13 +13,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use crate::base::error::Unavailable;
-use crate::base::limits::DISK_STALL_MS;
+use crate::base::limits::{DISK_STALL_MS, UNCALLABLE_DECLINE_MS};
 use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::rpc::Rpc;
 use crate::raft::{Group, Role};
 use crate::rt;
 
 use super::RaftCore;
+use super::outages::Outages;
 
 /// A node counts as lagging if it takes longer than this to apply the log up to a read index.
 const LAG_THRESHOLD: Duration = Duration::from_millis(500);
@@ -30,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A node's degraded state, if any.
 #[derive(Default)]
 pub struct NodeHealth {
+    pub outages: Outages,
     /// The node is catching up with the leader.
     is_lagging: Rc<Cell<bool>>,
     /// The node has yet to catch up for the first time since startup.
@@ -38,6 +41,8 @@ pub struct NodeHealth {
     is_disk_degraded: Cell<bool>,
     /// [`Cluster::are_votes_withheld`] at the last tick.
     pub(super) are_votes_withheld: Cell<bool>,
+    /// When this node last led while most followers could not call it.
+    uncallable_at: Cell<Option<Instant>>,
     /// A leadership transfer is in progress.
     is_transferring_leadership: Rc<Cell<bool>>,
     /// The first read index since startup, until `take_replay_end_index` takes it. Entries up to that index are treated
@@ -168,12 +173,16 @@ impl RaftCore {
         self.health.is_loading().then_some(Unavailable::Loading)
     }
 
-    /// Gives up leadership while the disk is full or stalled, and in quarantine. Called about ten times a second.
+    /// Gives up leadership while the disk is full or stalled, in quarantine, and while most followers cannot call this
+    /// node. Called about ten times a second.
     pub fn check_fitness_to_lead(&self) {
         let is_disk_full = self.log.disk_full_reason().is_some();
         let is_degraded = is_disk_full || self.group.is_disk_stalled();
-        let is_unfit = is_degraded || self.is_quarantined();
-        self.group.set_declines_leadership(is_unfit);
+        let is_unfit = is_degraded || self.is_quarantined() || self.is_uncallable();
+        let was_uncallable = { self.health.uncallable_at.get() }
+            .is_some_and(|at| at.elapsed() < Duration::from_millis(UNCALLABLE_DECLINE_MS));
+        self.group
+            .set_declines_leadership(is_unfit || was_uncallable);
         match (
             self.health.is_disk_degraded.replace(is_degraded),
             is_degraded,
@@ -203,6 +212,28 @@ impl RaftCore {
             }
             is_transferring_leadership.set(false);
         });
+    }
+
+    /// Whether most of the followers that could succeed this leader report that they cannot call it. Records when.
+    fn is_uncallable(&self) -> bool {
+        let reports = self
+            .cluster
+            .iter()
+            .flat_map(|one| one.rpc.transport.followers_unable_to_call());
+        let reports = Vec::from_iter(reports);
+        if reports.is_empty() {
+            return false;
+        }
+        let mut successors = self.group.progress().unwrap_or_default();
+        successors.retain(|member| member.is_voter && !member.is_witness);
+        let unable = successors
+            .iter()
+            .filter(|member| reports.contains(&member.id));
+        let is_uncallable = unable.count() > successors.len() / 2;
+        if is_uncallable {
+            self.health.uncallable_at.set(Some(Instant::now()));
+        }
+        is_uncallable
     }
 
     /// Catches up with the entries that were missed while the disk was degraded.

@@ -27,6 +27,7 @@ mod install;
 mod lagging_tests;
 mod memory;
 mod migration;
+mod outages;
 mod quarantine;
 mod recover;
 mod recover_group;
@@ -303,6 +304,7 @@ impl RaftCore {
             is_quarantined: self.is_quarantined(),
             withholds_vote: self.group.withholds_vote(),
             are_votes_withheld: self.health.are_votes_withheld.get(),
+            misses_entries: self.misses_entries(),
             is_removed: self
                 .cluster
                 .as_ref()

@@ -1,7 +1,7 @@
 //! Periodic checks that log cluster events and warnings for operators.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::base::clock;
 use crate::base::config::Config;
@@ -11,7 +11,7 @@ use crate::base::limits::{
 };
 use crate::node::cluster::conditions::{ConditionLogLimiter, Transition};
 use crate::node::cluster::event_log::{EventLog, LogLine, RaftSample};
-use crate::raft::{CheckpointProgress, Role};
+use crate::raft::{CheckpointProgress, LinkFault, Role};
 
 use super::RaftCore;
 use super::stall_detector::StallDetector;
@@ -26,6 +26,8 @@ pub struct OperatorWarnings {
     clock_skew: RefCell<ConditionLogLimiter<()>>,
     /// The other groups that have lost their leader.
     leaderless_groups: RefCell<ConditionLogLimiter<u16>>,
+    /// The peers with a faulty link, by client address.
+    faulty_links: RefCell<ConditionLogLimiter<String>>,
     /// The last events, each with its Unix time in ms.
     recent_events: RefCell<VecDeque<(u64, LogLine)>>,
     /// While a checkpoint is incoming: when its progress was last logged.
@@ -47,6 +49,7 @@ impl OperatorWarnings {
             recent_events: RefCell::new([(clock::now_ms(), started)].into()),
             checkpoint_logged_ms: Cell::new(None),
             leaderless_groups: RefCell::default(),
+            faulty_links: RefCell::default(),
         }
     }
 }
@@ -95,6 +98,7 @@ impl RaftCore {
         }
         self.report_incoming_checkpoint(now_ms);
         self.report_withheld_votes(now_ms);
+        self.report_link_faults(&transport.link_faults(), now_ms);
         if state.has_quorum {
             self.report_clock_skew(now_ms);
             self.report_leaderless_groups(now_ms);
@@ -170,6 +174,32 @@ impl RaftCore {
                 }
                 Some(Transition::Ended { .. }) => (false, format!("group {id} has a leader again")),
                 Some(Transition::Repeated { .. }) | None => continue,
+            };
+            self.log_event(LogLine { is_warning, text });
+        }
+    }
+
+    fn report_link_faults(&self, faults: &[LinkFault], now_ms: u64) {
+        let mut conditions = self.operator_warnings.faulty_links.borrow_mut();
+        let faulty = faults.iter().map(|fault| fault.peer.client());
+        for peer in BTreeSet::from_iter(conditions.keys().cloned().chain(faulty)) {
+            let fault = faults.iter().find(|fault| fault.peer.client() == peer);
+            let (is_warning, text) = match (
+                conditions.update(peer.clone(), fault.is_some(), now_ms),
+                fault,
+            ) {
+                (Some(Transition::Started { .. }), Some(fault)) => (
+                    true,
+                    format!(
+                        "the link from this node to {peer} is broken: {}",
+                        fault.reason
+                    ),
+                ),
+                (Some(Transition::Ended { .. }), _) => (
+                    false,
+                    format!("the link from this node to {peer} is no longer reported as broken"),
+                ),
+                _ => continue,
             };
             self.log_event(LogLine { is_warning, text });
         }

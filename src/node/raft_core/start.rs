@@ -392,6 +392,8 @@ fn new_rpc(
         reads_by_lease: Cell::new(false),
         leaving_learners: RefCell::default(),
         accepted_calls: AcceptedCalls::default(),
+        last_read_index: Cell::default(),
+        misses_entries: Cell::new(false),
         info_requests: InfoRequests::default(),
         version_max: Cell::new(version::FIRST),
         scripts: RefCell::default(),

@@ -96,6 +96,7 @@ fn node_fields(engine: &Engine, raft: &RaftCore) -> Fields {
         .groups()
         .map_or(Vec::new(), |groups| groups.resolver.silent_lock_holders());
     let console_url = console_url(&engine.config, cluster.map(|cluster| &cluster.address));
+    let stalled_steps = raft.stalled_steps().into_iter();
     let mut fields: Fields = [
         ("ready", flag(is_ready && !engine.is_loading())),
         (
@@ -116,6 +117,17 @@ fn node_fields(engine: &Engine, raft: &RaftCore) -> Fields {
             "lock_holders",
             Vec::from_iter(lock_holders.iter().map(u16::to_string)).join(" "),
         ),
+        (
+            "unreachable_groups",
+            Vec::from_iter(
+                raft.health
+                    .outages
+                    .unreachable_groups()
+                    .iter()
+                    .map(u16::to_string),
+            )
+            .join(" "),
+        ),
         ("console_url", console_url.unwrap_or_default()),
         (
             "certificate_expiry_time",
@@ -130,6 +142,13 @@ fn node_fields(engine: &Engine, raft: &RaftCore) -> Fields {
     .into();
     for (name, values) in [
         ("handshake_error", raft.handshake_errors()),
+        ("link_fault", raft.link_faults()),
+        (
+            "outage",
+            stalled_steps
+                .map(|(step, ms)| format!("{} {ms}", step.name()))
+                .collect(),
+        ),
         ("event", raft.recent_events()),
     ] {
         let numbered = values.into_iter().enumerate();

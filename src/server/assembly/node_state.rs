@@ -22,6 +22,8 @@ pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
     pub is_quarantined: AtomicBool,
+    /// The node has a leader, but its requests make no progress.
+    pub is_stalled_follower: AtomicBool,
     is_stopping: AtomicBool,
     /// The home range of this node's Raft group, and whether a group split is moving this node to a new group.
     slots: Mutex<(SlotRange, bool)>,
@@ -43,6 +45,7 @@ impl NodeState {
             is_leader: AtomicBool::new(false),
             is_loading: AtomicBool::new(true),
             is_quarantined: AtomicBool::new(false),
+            is_stalled_follower: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             slots: Mutex::default(),
             replicaof: Arc::default(),
@@ -81,6 +84,8 @@ impl NodeState {
             .store(engine.is_loading(), Ordering::Release);
         self.is_quarantined
             .store(engine.is_quarantined(), Ordering::Release);
+        self.is_stalled_follower
+            .store(engine.is_stalled_follower(), Ordering::Release);
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }

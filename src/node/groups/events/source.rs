@@ -171,8 +171,9 @@ impl EventSource {
             if self.node.rpc().sequencer.is_quarantined() {
                 self.end_event_streams();
             }
-            let is_up_to_date =
-                self.node.group().has_quorum() && !self.node.rpc().sequencer.is_proxying();
+            let is_up_to_date = self.node.group().has_quorum()
+                && !self.node.rpc().sequencer.is_proxying()
+                && !self.node.rpc().misses_entries.get();
             let source = self.source.borrow();
             Some(source.streams.get(&poll?.stream)?.response(is_up_to_date))
         };
