@@ -177,6 +177,7 @@ impl Disaster {
             keyspace_checks: 0,
             listener_checks: 0,
             leaked_nodes: 0,
+            has_met_lasting_fault: false,
             steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests: history.request_counts.get(),

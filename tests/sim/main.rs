@@ -12,7 +12,8 @@
 //!   if the queue was empty at some time during the pop; see the module `queues` for outages;
 //! - transactions over several keys are strictly serializable (`adya`);
 //! - every node has the same dataset at the same log index;
-//! - therefore no acknowledged write was lost, within the guarantee of its durability level.
+//! - therefore no acknowledged write was lost, within the guarantee of its durability level;
+//! - under a last network fault that stays, a majority serves and the verdict is true; see the module `broken_links`.
 //!
 //! During the run, the module `durability` checks every acknowledgement against the simulated disks, and `ownership`
 //! checks that every command runs in the Raft group that owns its hash slot. `disasters` has separate runs, in which a
@@ -31,6 +32,7 @@
 //! thread.
 
 mod bad_disk;
+mod broken_links;
 mod check;
 mod client;
 mod cluster;

@@ -13,7 +13,7 @@ use quorate::rt::{self, sim};
 
 use crate::cluster::{Cluster, Machine};
 use crate::workload::Worker;
-use crate::{bad_disk, outages, scenarios};
+use crate::{bad_disk, broken_links, outages, scenarios};
 
 /// A kind of fault. `QUORATE_SIM_FAULTS` selects faults by the names of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub enum Fault {
     Pause,
     /// Some network links drop all traffic in one direction for a while.
     OneWayCut,
+    /// Some links lose large packets or connections in one direction, or become slow, for a while.
+    BrokenLinks,
     /// Processes run out of file descriptors for a while.
     OutOfDescriptors,
 }
@@ -84,6 +86,8 @@ pub const BACKGROUND_FAULTS: &[Fault] = &[
     Fault::OneWayCut,
     Fault::OneWayCut,
     Fault::OutOfDescriptors,
+    Fault::BrokenLinks,
+    Fault::BrokenLinks,
 ];
 
 /// The faults from which the default seeds draw.
@@ -146,6 +150,7 @@ pub async fn inject_faults(
             Fault::Full(device) => outages::degrade_device(cluster, device, Health::Full),
             Fault::Pause => outages::suspend(cluster),
             Fault::OneWayCut => outages::cut_one_way(cluster),
+            Fault::BrokenLinks => broken_links::break_links(cluster),
             Fault::OutOfDescriptors => outages::exhaust_file_descriptors(cluster),
             Fault::BadDisk => count(bad_disk::scenario(cluster, &reader).await),
             Fault::LostLogTail => count(scenarios::lost_log_tail(cluster).await),

@@ -9,6 +9,9 @@ use quorate::rt::{self, sim};
 use crate::cluster::{Cluster, Machine};
 use crate::nemesis::{cut_link, heal_link, sleep_random_ms};
 
+/// No fault lasts longer than this after it was injected.
+pub const FAULT_MS_MAX: u64 = 4500;
+
 /// Picks the leader, its followers, one machine or a random subset, because real faults are often correlated.
 fn pick_victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
     let (kind, number) = (sim::below(5), cluster.random_machine().number);
@@ -26,7 +29,7 @@ fn pick_victims(cluster: &Cluster) -> Vec<Rc<Machine>> {
 pub fn schedule_fault_end(end: impl FnOnce() + 'static) {
     rt::spawn(async move {
         let (ms_min, ms_max) =
-            [(5, 300), (300, 2000), (300, 2000), (2000, 4500)][sim::below(4) as usize];
+            [(5, 300), (300, 2000), (300, 2000), (2000, FAULT_MS_MAX)][sim::below(4) as usize];
         sleep_random_ms(ms_min, ms_max).await;
         end();
     });

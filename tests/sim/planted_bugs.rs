@@ -161,3 +161,21 @@ fn checkers_detect_a_read_that_is_proxied_past_a_later_write() {
 fn checkers_detect_a_read_that_outlasts_a_later_uncertain_write() {
     expect_reordering_detected(Bug::KeepReadBeforeUncertainWrite, Fault::MissedEntries);
 }
+
+#[test]
+fn checkers_detect_a_majority_that_a_half_broken_network_stops() {
+    let plan = |seed| Plan {
+        duration: std::time::Duration::from_millis(200),
+        ..Plan::three_nodes(seed, &[Fault::Checkpoint])
+    };
+    assert!(plan(0).run().unwrap().has_met_lasting_fault);
+    expect_bug_detected(
+        "heartbeats count as progress",
+        |seed| Plan {
+            bug: Some(Bug::HeartbeatsCountAsProgress),
+            ..plan(seed)
+        },
+        |reason| reason.contains("a connected majority does not serve"),
+        |plan| Plan { bug: None, ..plan },
+    );
+}

@@ -6,11 +6,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures::future::{LocalBoxFuture, join, join_all};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use quorate::raft::display_term;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
+use crate::broken_links;
 use crate::check;
 use crate::cluster::{Cluster, ClusterSetup, Cores};
 use crate::convergence;
@@ -20,6 +25,7 @@ use crate::durability;
 use crate::global_clients::GlobalClients;
 use crate::moving::MoveCounts;
 use crate::nemesis::{self, Fault};
+use crate::outages::FAULT_MS_MAX;
 use crate::pipelines;
 use crate::record::{History, RequestCounts};
 use crate::splitting::{SplitDriver, SplitFault};
@@ -71,6 +77,8 @@ pub struct RunStats {
     pub listener_checks: u64,
     /// The number of nodes whose memory outlives the simulation.
     pub leaked_nodes: u64,
+    /// The cluster ended with enough voters for the checks of `broken_links`.
+    pub has_met_lasting_fault: bool,
 }
 
 impl Plan {
@@ -277,6 +285,7 @@ and: {other}"
         // Waits until every fault injector has finished its last fault, before the faults are healed.
         let (scenarios, ()) =
             join(join_all((0..self.nemesis_count).map(run_nemesis)), watched).await;
+        let faults_end = Instant::now() + Duration::from_millis(FAULT_MS_MAX);
         let converged = convergence::heal_and_converge(&cluster, &clients).await;
         let (requests, generations) = (history.request_counts.get(), history.generations());
         let last = |number| worker(number, 500 + number);
@@ -290,7 +299,7 @@ and: {other}"
         // The final writes must reach every node too.
         let digest = convergence::heal_and_converge(&cluster, &clients).await?;
         let terms = cluster.machines.iter().filter_map(|one| one.running_node());
-        Ok(RunStats {
+        let stats = RunStats {
             steps: sim::poll_count(),
             virtual_ms: History::now_ns() / 1_000_000,
             requests,
@@ -312,6 +321,14 @@ and: {other}"
             listener_checks: cluster.listener_check_count.get(),
             keyspace_checks: cluster.keyspace_check_count.get(),
             leaked_nodes: 0,
+            has_met_lasting_fault: false,
+        };
+        // The end of an earlier fault would also end the lasting one.
+        rt::sleep(faults_end.saturating_duration_since(Instant::now())).await;
+        // Last, because `INFO` shows values of the real machine, whose lengths change the packets.
+        Ok(RunStats {
+            has_met_lasting_fault: broken_links::check_lasting_fault(&cluster).await?,
+            ..stats
         })
     }
 }
@@ -321,6 +338,7 @@ pub fn on_new_thread<T: Send + 'static>(
     seed: u64,
     simulate: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
+    start_logging();
     let thread = std::thread::Builder::new()
         .name(format!("seed {seed}"))
         .stack_size(16 * 1024 * 1024);
@@ -331,5 +349,19 @@ pub fn on_new_thread<T: Send + 'static>(
             let text = text.or(panic.downcast_ref::<&str>().map(|text| text.to_string()));
             Err(format!("a panic: {}", text.unwrap_or_default()))
         }
+    }
+}
+
+/// Prints the nodes' logs if `QUORATE_SIM_LOG` is set.
+fn start_logging() {
+    if let Ok(filter) = std::env::var("QUORATE_SIM_LOG") {
+        let lines = tracing_subscriber::fmt::layer()
+            .with_writer(std::io::stderr)
+            .with_ansi(false);
+        let filter: Targets = filter.parse().expect("QUORATE_SIM_LOG: target=level,..");
+        // Fails for every simulation but the first.
+        let _ = tracing_subscriber::registry()
+            .with(lines.with_filter(filter))
+            .try_init();
     }
 }

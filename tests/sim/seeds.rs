@@ -5,11 +5,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tracing_subscriber::Layer;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
-
 use quorate::rt::sim::storage::Device;
 
 use crate::nemesis::{BACKGROUND_FAULTS, BASIC_FAULTS, Fault, SCRIPTED_SCENARIOS};
@@ -330,15 +325,6 @@ fn default_seeds_pass_in_a_long_run() {
 #[test]
 #[ignore = "one seed, with the nodes' logs: QUORATE_SIM_SEED, QUORATE_SIM_LOG"]
 fn replay_one_seed() {
-    if let Ok(filter) = std::env::var("QUORATE_SIM_LOG") {
-        let lines = tracing_subscriber::fmt::layer()
-            .with_writer(std::io::stderr)
-            .with_ansi(false);
-        let filter: Targets = filter.parse().expect("QUORATE_SIM_LOG: target=level,..");
-        tracing_subscriber::registry()
-            .with(lines.with_filter(filter))
-            .init();
-    }
     let seed = env_number("QUORATE_SIM_SEED", 0);
     let plan = match env_number("QUORATE_SIM_SWARM", 0) {
         0 if env_number("QUORATE_SIM_SPLITS", 0) > 0 => splits::plan(seed),

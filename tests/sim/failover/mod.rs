@@ -1,6 +1,7 @@
 //! Single faults that clients on the surviving nodes must not notice, and the loss of a quorum, which they must notice
 //! in time. The clients pipeline writes and reads over the keys of all groups (see the module `pipelines`).
 
+mod links;
 mod pops;
 
 use std::cell::Cell;
@@ -10,6 +11,7 @@ use quorate::rt;
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::sim::{self, Bug, net};
 
+use crate::broken_links::Breakage;
 use crate::cluster::{Cluster, Cores, Machine};
 use crate::convergence::heal_and_converge;
 use crate::nemesis::{cut_link, heal_link, sleep_random_ms, spawn_on_node, update_link};
@@ -65,6 +67,12 @@ enum Scenario {
     PopsAfterReturn,
     /// With `pop-redelivery`, a consumer's node is killed before it replies, and the others restart from checkpoints.
     ConsumerNodeKilled,
+    /// All links of the leader break, and stay so.
+    LeaderLinks(Breakage),
+    /// The link between the leaders of two groups breaks, and is repaired later.
+    LinkBetweenLeaders(Breakage),
+    /// All links are slow, and carry large values.
+    Distance,
 }
 
 /// What the clients have seen.
@@ -199,6 +207,11 @@ impl Scenario {
             Scenario::UnansweredPops => pops::lose_replies_of_other_group(stage).await?,
             Scenario::PopsAfterReturn => pops::delay_beyond_return(stage).await?,
             Scenario::ConsumerNodeKilled => pops::kill_consumer_node(stage).await?,
+            Scenario::LeaderLinks(breakage) => links::break_leader(stage, breakage).await?,
+            Scenario::LinkBetweenLeaders(breakage) => {
+                links::separate_leaders(stage, breakage).await?
+            }
+            Scenario::Distance => links::slow_down(stage).await?,
             Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
         }
         sleep_random_ms(900, 1000).await;
@@ -248,11 +261,19 @@ impl Stage {
 
     /// Starts a client on each of `machines`, and lets them run for a moment.
     async fn load(&self, machines: impl Iterator<Item = &Rc<Machine>>) {
+        self.load_with_pauses(machines, 20).await;
+    }
+
+    async fn load_with_pauses(
+        &self,
+        machines: impl Iterator<Item = &Rc<Machine>>,
+        pause_ms_max: u64,
+    ) {
         for machine in machines {
             let (worker, client_count) = (self.worker(machine), self.client_count.clone());
             client_count.update(|count| count + 1);
             rt::spawn(async move {
-                worker.run_pipelines(u64::MAX, 20).await;
+                worker.run_pipelines(u64::MAX, pause_ms_max).await;
                 client_count.update(|count| count - 1);
             });
         }

@@ -104,13 +104,15 @@ pub async fn lose_replies_of_other_group(stage: &Stage) -> Result<(), String> {
     let key = if group == 0 { "b" } else { "a" };
     stage.ask(consumer, &format!("RPUSH {key} a b c")).await?;
     let members = Vec::from_iter(stage.followers.iter().chain([&stage.leader]));
-    members
-        .iter()
-        .for_each(|one| cut_link(one.number, consumer.number));
+    // Any other node of the consumer's group would relay the response.
+    let links = || {
+        members
+            .iter()
+            .flat_map(|from| stage.outsiders.iter().map(|to| (from.number, to.number)))
+    };
+    links().for_each(|(from, to)| cut_link(from, to));
     let pop = stage.ask(consumer, &format!("LPOP {key} 2")).await;
-    members
-        .iter()
-        .for_each(|one| heal_link(one.number, consumer.number));
+    links().for_each(|(from, to)| heal_link(from, to));
     if pop.is_ok() {
         return Err(format!("a pop without a response gave {pop:?}"));
     }

@@ -1,0 +1,237 @@
+//! Half-broken networks, and the two checks with which every seed ends.
+//!
+//! - Liveness: under a fault that stays, the nodes that it spares serve every group's keys within a bound.
+//! - The verdict: if a node serves nothing for 5 s, `quorate status` reports a fault of the network, on any node.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures::future::{join, join_all};
+
+use quorate::node::simulated::health_problems;
+use quorate::rt::{self, sim};
+
+use crate::cluster::{Cluster, Machine};
+use crate::nemesis::{reset_all_links, update_link};
+use crate::outages::schedule_fault_end;
+use crate::reply::Reply;
+
+/// The bound for liveness. It allows for followers that distrust silence, because their leader has paused lately.
+const SERVICE_WITHIN: Duration = Duration::from_secs(4);
+
+const VERDICT_WITHIN: Duration = Duration::from_secs(5);
+
+/// The kinds of problems that a broken network causes.
+const NETWORK_PROBLEMS: [&str; 7] = [
+    "no_quorum",
+    "member_down",
+    "member_unknown",
+    "member_stalled",
+    "link_broken",
+    "group_unreachable",
+    "commits_stalled",
+];
+
+/// What is wrong with the links between a victim and its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Breakage {
+    Cut,
+    CannotSend,
+    CannotReceive,
+    /// Nobody can connect to the victim, but its own connections work.
+    PortBlocked,
+    CannotConnect,
+    LargePackets,
+    CannotSendLargePackets,
+    CannotReceiveLargePackets,
+    /// 8 Mbit/s, and a round trip of 150 ms.
+    Slow,
+}
+
+impl Breakage {
+    const ALL: [Breakage; 9] = [
+        Breakage::Cut,
+        Breakage::CannotSend,
+        Breakage::CannotReceive,
+        Breakage::PortBlocked,
+        Breakage::CannotConnect,
+        Breakage::LargePackets,
+        Breakage::CannotSendLargePackets,
+        Breakage::CannotReceiveLargePackets,
+        Breakage::Slow,
+    ];
+
+    fn random() -> Breakage {
+        Breakage::ALL[sim::below(Breakage::ALL.len() as u64) as usize]
+    }
+
+    pub fn apply(self, victim: u64, peer: u64) {
+        use Breakage::*;
+        let (outbound, inbound) = ((victim, peer), (peer, victim));
+        let links: &[_] = match self {
+            Cut | LargePackets | Slow => &[outbound, inbound],
+            CannotSend | CannotConnect | CannotSendLargePackets => &[outbound],
+            CannotReceive | PortBlocked | CannotReceiveLargePackets => &[inbound],
+        };
+        for (from, to) in links {
+            update_link(*from, *to, |link| match self {
+                Cut | CannotSend | CannotReceive => link.is_partitioned = true,
+                PortBlocked | CannotConnect => link.is_port_blocked = true,
+                LargePackets | CannotSendLargePackets | CannotReceiveLargePackets => {
+                    link.packet_bytes_max = 1400
+                }
+                Slow => {
+                    (link.bytes_per_s, link.delay_us_min, link.delay_us_max) =
+                        (1_000_000, 74_000, 75_000)
+                }
+            });
+        }
+    }
+}
+
+/// Picks a victim, often a leader, and either one peer or all.
+fn pick_links(cluster: &Cluster) -> (Rc<Machine>, Vec<u64>) {
+    let group = cluster.random_group_voters();
+    let leader = group
+        .iter()
+        .find(|one| one.is_leader())
+        .filter(|_| sim::below(2) == 0);
+    let victim = leader.unwrap_or(cluster.random_machine()).clone();
+    let mut peers = Vec::from_iter((1..=cluster.setup.nodes).filter(|peer| *peer != victim.number));
+    if peers.len() > 1 && sim::below(3) == 0 {
+        peers = vec![peers[sim::below(peers.len() as u64) as usize]];
+    }
+    (victim, peers)
+}
+
+/// Breaks some links for a while.
+pub fn break_links(cluster: &Cluster) {
+    let ((victim, peers), breakage) = (pick_links(cluster), Breakage::random());
+    let victim = victim.number;
+    peers.iter().for_each(|peer| breakage.apply(victim, *peer));
+    schedule_fault_end(move || {
+        for (from, to) in peers
+            .iter()
+            .flat_map(|peer| [(victim, *peer), (*peer, victim)])
+        {
+            sim::net::set_net_link(from, to, Default::default());
+        }
+    });
+}
+
+/// Whether `machine` serves a write and a read of the lowest and of the highest slots, in an attempt that starts before
+/// `deadline`. The keys need large packets, do not exist, and take no memory.
+pub async fn serves_by(machine: &Rc<Machine>, deadline: Instant) -> bool {
+    let key = |tag| format!("{{{tag}}}{}", "x".repeat(4000));
+    let requests = ["b", "a"].map(|tag| {
+        [
+            format!("WITH DURABILITY high DEL {}", key(tag)),
+            format!("EXISTS {}", key(tag)),
+        ]
+    });
+    let attempt = async |request: &String| {
+        let session = machine.connect()?;
+        let reply = session
+            .send_and_await_last_reply(std::slice::from_ref(request), Duration::from_secs(1));
+        (reply.await == Ok(Reply::Int(0))).then_some(())
+    };
+    while Instant::now() < deadline {
+        if join_all(requests.as_flattened().iter().map(attempt))
+            .await
+            .iter()
+            .all(Option::is_some)
+        {
+            return true;
+        }
+        rt::sleep(Duration::from_millis(100)).await;
+    }
+    false
+}
+
+/// The problems with the network that `quorate status` finds through `machine`.
+///
+/// # Errors
+/// The node does not answer.
+pub async fn network_problems(machine: &Rc<Machine>) -> Result<Vec<String>, String> {
+    let session = machine.connect().ok_or("the node is down")?;
+    let info = async |sections: &str| match session
+        .send_and_await_last_reply(&[format!("INFO {sections}")], VERDICT_WITHIN)
+        .await?
+    {
+        Reply::Text(text) => Ok(text),
+        other => Err(format!("INFO {sections}: {other:?}")),
+    };
+    let mut problems = health_problems(&info("raft cluster node").await?, &info("members").await?);
+    problems.retain(|problem| {
+        NETWORK_PROBLEMS
+            .iter()
+            .any(|kind| problem.starts_with(kind))
+    });
+    Ok(problems)
+}
+
+/// Whether every group tolerates the loss of any one machine.
+fn is_redundant(cluster: &Cluster) -> bool {
+    cluster.machines.iter().all(|machine| {
+        let voters = machine
+            .running_node()
+            .map_or(0, |node| node.state().voters.len());
+        machine.is_healthy_voter() && voters >= 3
+    })
+}
+
+/// Breaks the links of one machine in a healthy cluster, and runs both checks. Returns false if a group has too few
+/// voters for them.
+///
+/// # Errors
+/// The check that failed.
+pub async fn check_lasting_fault(cluster: &Rc<Cluster>) -> Result<bool, String> {
+    if !is_redundant(cluster) {
+        return Ok(false);
+    }
+    let ((victim, peers), breakage) = (pick_links(cluster), Breakage::random());
+    let fault = format!(
+        "with {breakage:?} between node {} and {peers:?}",
+        victim.number
+    );
+    peers
+        .iter()
+        .for_each(|peer| breakage.apply(victim.number, *peer));
+    let started = Instant::now();
+    let is_spared = |one: &&Rc<Machine>| {
+        one.number != victim.number && (peers.len() > 1 || peers != [one.number])
+    };
+    let (spared, struck): (Vec<_>, Vec<_>) = cluster.data_machines().partition(is_spared);
+    let serve = |machines: &[&Rc<Machine>], within| {
+        let machines = Vec::from_iter(machines.iter().copied().cloned());
+        async move { join_all(machines.iter().map(|one| serves_by(one, started + within))).await }
+    };
+    let (spared_serve, struck_serve) = join(
+        serve(&spared, SERVICE_WITHIN),
+        serve(&struck, VERDICT_WITHIN),
+    )
+    .await;
+    let is_live = match cluster.setup.has_witness {
+        // The witness's entries are small, so it may keep either data node as its leader.
+        true => spared_serve.contains(&true) || struck_serve.contains(&true),
+        false => !spared_serve.contains(&false),
+    };
+    if !is_live {
+        return Err(format!(
+            "{fault}, a connected majority does not serve: {spared_serve:?}"
+        ));
+    }
+    if spared_serve.contains(&false) || struck_serve.contains(&false) {
+        rt::sleep(VERDICT_WITHIN.saturating_sub(started.elapsed())).await;
+        let seeds = spared.iter().take(1).chain(&struck);
+        for problems in join_all(seeds.map(|seed| network_problems(seed))).await {
+            if problems?.is_empty() {
+                return Err(format!(
+                    "{fault}, a node does not serve, but the verdict is healthy"
+                ));
+            }
+        }
+    }
+    reset_all_links(cluster);
+    cluster.violation.take().map_or(Ok(true), Err)
+}

@@ -1,0 +1,125 @@
+//! Scenarios in which links break in part, and clients of the other nodes must see no error.
+
+use std::time::{Duration, Instant};
+
+use quorate::rt::sim::Bug;
+
+use super::{Scenario, Stage, expect, expect_bug_detected};
+use crate::broken_links::{Breakage, network_problems, serves_by};
+use crate::nemesis::{reset_all_links, sleep_random_ms};
+use crate::reply::Reply;
+
+/// The clients' longest pause between two pipelines.
+const PAUSE_MS_MAX: u64 = 150;
+
+fn within_s(seconds: u64) -> Instant {
+    Instant::now() + Duration::from_secs(seconds)
+}
+
+pub(super) async fn break_leader(stage: &Stage, breakage: Breakage) -> Result<(), String> {
+    let others = || stage.followers.iter().chain(&stage.outsiders);
+    stage.load_with_pauses(others(), PAUSE_MS_MAX).await;
+    others().for_each(|one| breakage.apply(stage.leader.number, one.number));
+    serves_by(&stage.leader, Instant::now() + Duration::from_millis(1)).await;
+    sleep_random_ms(2000, 2100).await;
+    let term = || {
+        stage.followers[0]
+            .running_node()
+            .map(|node| node.state().term)
+    };
+    let successor_term = term();
+    if !stage.followers.iter().any(|one| one.is_leader()) {
+        return Err("the leader was not replaced".into());
+    }
+    sleep_random_ms(4000, 4100).await;
+    if term() != successor_term {
+        return Err("leadership has changed again".into());
+    }
+    match network_problems(&stage.followers[0]).await?.is_empty() {
+        true => Err("the verdict is healthy".into()),
+        false => Ok(()),
+    }
+}
+
+pub(super) async fn separate_leaders(stage: &Stage, breakage: Breakage) -> Result<(), String> {
+    let (first, second) = (
+        &stage.leader,
+        stage.outsiders.iter().find(|one| one.is_leader()),
+    );
+    let second = second.ok_or("the other group has no leader")?;
+    stage
+        .load_with_pauses([first, second].into_iter(), PAUSE_MS_MAX)
+        .await;
+    breakage.apply(first.number, second.number);
+    if !serves_by(first, within_s(3)).await || !serves_by(second, within_s(3)).await {
+        return Err("no call gets through".into());
+    }
+    sleep_random_ms(4000, 4100).await;
+    let problems = network_problems(first).await?;
+    if !problems
+        .iter()
+        .any(|problem| problem.contains("its calls pass through"))
+    {
+        return Err(format!("the link is not named: {problems:?}"));
+    }
+    reset_all_links(&stage.cluster);
+    sleep_random_ms(2500, 2600).await;
+    match &network_problems(first).await?[..] {
+        [] => Ok(()),
+        problems => Err(format!("after the repair: {problems:?}")),
+    }
+}
+
+pub(super) async fn slow_down(stage: &Stage) -> Result<(), String> {
+    for (first, second) in [(1, 2), (1, 3), (2, 3)] {
+        Breakage::Slow.apply(first, second);
+    }
+    sleep_random_ms(4000, 4100).await;
+    let large = format!("DEL {}", "x".repeat(60_000));
+    let session = stage.followers[0].connect().ok_or("the node is down")?;
+    match session
+        .send_and_await_last_reply(&vec![large; 10], Duration::from_secs(5))
+        .await?
+    {
+        Reply::Int(0) => Ok(()),
+        reply => Err(format!("a large write: {reply:?}")),
+    }
+}
+
+#[test]
+fn leader_that_cannot_work_is_replaced_within_two_seconds() {
+    for breakage in [Breakage::LargePackets, Breakage::PortBlocked] {
+        for groups in [1, 2] {
+            expect(Scenario::LeaderLinks(breakage), groups, |seen| {
+                seen.errors == 0 && seen.longest_wait_ms < 2000
+            });
+        }
+    }
+    let scenario = Scenario::LeaderLinks(Breakage::LargePackets);
+    expect_bug_detected(
+        Bug::HeartbeatsCountAsProgress,
+        scenario,
+        1,
+        "was not replaced",
+    );
+}
+
+#[test]
+fn calls_pass_through_a_relay_until_their_link_is_repaired() {
+    for breakage in [Breakage::Cut, Breakage::LargePackets, Breakage::PortBlocked] {
+        expect(Scenario::LinkBetweenLeaders(breakage), 2, |seen| {
+            seen.errors == 0 && seen.has_kept_leader
+        });
+    }
+    expect_bug_detected(
+        Bug::NoTunnels,
+        Scenario::LinkBetweenLeaders(Breakage::Cut),
+        2,
+        "no call gets through",
+    );
+}
+
+#[test]
+fn slow_links_cause_no_election() {
+    expect(Scenario::Distance, 1, |seen| seen.has_kept_leader);
+}
