@@ -9,6 +9,7 @@
 //! - `script_pubsub`, `pubsub_gaps`: publishing from scripts; no subscriber silently misses a message.
 //! - `clients`: real client libraries follow the leader.
 //! - `minority`: what a node without a quorum serves and rejects.
+//! - `broken_links`: links that lose large packets, block a port, or are slow.
 //! - `outages`: how long commands and pipelines wait for a quorum.
 //! - `log_lines`: diagnostic log messages for cluster events.
 //! - `recover`: forced recovery after nodes are permanently lost.
@@ -38,6 +39,7 @@ mod access;
 pub mod appends;
 mod architecture;
 mod blocking;
+pub mod broken_links;
 mod busy;
 mod certificates;
 mod checkpoints;

@@ -14,12 +14,14 @@
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
 //! - `outages`: commands for a group without a quorum.
+//! - `broken_links`: broken and slow links between groups.
 //! - `aborts`: splits whose new group does not start.
 //! - `disasters`: forced recoveries, and groups that lose all their data.
 //! - `generations`: change feed positions and key versions across a forced recovery.
 
 mod aborts;
 mod bootstrap;
+mod broken_links;
 mod commands;
 mod disasters;
 mod failover;

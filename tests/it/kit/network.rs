@@ -22,6 +22,8 @@ const PACKET_BYTES_MAX: usize = 1500;
 /// The maximum number of delayed packets in flight. Further packets are dropped, as a real switch would drop them.
 const DELAYED_PACKETS_MAX: usize = 10_000;
 
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(150);
+
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
 
 /// A network namespace with its own loopback interface.
@@ -86,6 +88,10 @@ pub struct LinkFaults {
     pub is_partitioned: bool,
     /// Packets to this TCP port are dropped.
     pub blocked_port: Option<u16>,
+    /// Full-size packets are dropped, as with a wrong MTU.
+    pub drops_large_packets: bool,
+    /// The bandwidth in bytes per second. Packets queue for up to [`QUEUE_DELAY_MAX`], and are dropped beyond that.
+    pub bytes_per_s: Option<u64>,
     /// Packets dropped per thousand.
     pub packet_loss_permille: u64,
     pub delay: Duration,
@@ -93,9 +99,13 @@ pub struct LinkFaults {
     pub jitter: Duration,
 }
 
-/// State shared with the switch thread: the faults of each link, indexed by source and then destination node, and the
-/// packet sniffer.
-struct SharedSwitchState(Mutex<Vec<Vec<LinkFaults>>>, Mutex<Sniffer>);
+/// State shared with the switch thread: the faults of each link, indexed by source and then destination node, the
+/// packet sniffer, and the delivered bytes of each source.
+struct SharedSwitchState(
+    Mutex<Vec<Vec<LinkFaults>>>,
+    Mutex<Sniffer>,
+    Mutex<Vec<usize>>,
+);
 
 /// A text to search for in packets, and the number of packets that contained it.
 #[derive(Default)]
@@ -126,12 +136,14 @@ impl Network {
         let links = Arc::new(SharedSwitchState(
             Mutex::new(vec![vec![LinkFaults::default(); count]; count]),
             Mutex::default(),
+            Mutex::new(vec![0; count]),
         ));
         let stopping = Arc::new(AtomicBool::new(false));
         let switch = Switch {
             devices,
             links: links.clone(),
             in_flight: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
             rng_state: 1,
             sequence: 0,
         };
@@ -160,6 +172,11 @@ impl Network {
         self.links.1.lock().unwrap().matches
     }
 
+    /// The bytes of all packets from `node` that were not dropped.
+    pub fn delivered_bytes(&self, node: usize) -> usize {
+        self.links.2.lock().unwrap()[node]
+    }
+
     /// Drops all packets from one node to another. The reverse direction is unaffected.
     pub fn partition_one_way(&self, from: usize, to: usize) {
         self.links.0.lock().unwrap()[from][to].is_partitioned = true;
@@ -168,6 +185,13 @@ impl Network {
     /// Drops the packets from node `from` to `port` of node `to`. The connections that `to` has opened keep working.
     pub fn block_port(&self, from: usize, to: usize, port: u16) {
         self.links.0.lock().unwrap()[from][to].blocked_port = Some(port);
+    }
+
+    /// Drops the full-size packets between two nodes.
+    pub fn drop_large_packets(&self, first: usize, second: usize) {
+        let mut links = self.links.0.lock().unwrap();
+        links[first][second].drops_large_packets = true;
+        links[second][first].drops_large_packets = true;
     }
 
     pub fn partition(&self, first: usize, second: usize) {
@@ -241,6 +265,8 @@ struct Switch {
     /// Delayed packets, each with its destination node. The key is the delivery time and a sequence number that breaks
     /// ties.
     in_flight: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
+    /// When each link with a limited bandwidth will have sent its queue.
+    busy_until: BTreeMap<(usize, usize), Instant>,
     rng_state: u64,
     sequence: u64,
 }
@@ -299,12 +325,24 @@ impl Switch {
             .is_some_and(|port| destination_port(packet) == Some(port));
         let is_lost = faults.is_partitioned
             || is_blocked
+            || faults.drops_large_packets && packet.len() > 1400
             || self.random_below(1000) < faults.packet_loss_permille;
         if is_lost || self.in_flight.len() >= DELAYED_PACKETS_MAX {
             return;
         }
         let jitter_us = self.random_below(faults.jitter.as_micros() as u64 + 1);
-        let delay = faults.delay + Duration::from_micros(jitter_us);
+        let mut delay = faults.delay + Duration::from_micros(jitter_us);
+        if let Some(bytes_per_s) = faults.bytes_per_s {
+            let now = Instant::now();
+            let busy_until = self.busy_until.entry((from, to)).or_insert(now);
+            if *busy_until > now + QUEUE_DELAY_MAX {
+                return;
+            }
+            *busy_until = now.max(*busy_until)
+                + Duration::from_secs_f64(packet.len() as f64 / bytes_per_s as f64);
+            delay += *busy_until - now;
+        }
+        self.links.2.lock().unwrap()[from] += packet.len();
         if delay.is_zero() {
             // A full device queue drops the packet.
             let _ = self.devices[to].write(packet);

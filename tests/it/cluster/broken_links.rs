@@ -1,0 +1,246 @@
+//! Networks that fail in part: links that lose large packets, a blocked port, and distance. The simulator checks the
+//! bounds in time, and `perf/failover` measures them.
+
+use std::io::{ErrorKind, Read, Write};
+use std::time::Duration;
+
+use crate::groups::run_tool;
+use crate::kit::{
+    Certificates, Cluster, Connection, LinkFaults, Value, bulk, eventually, format_reply, integer,
+    ok, program,
+};
+
+/// For `/readyz`, and for tools that connect from another node.
+pub const ACCESS_ARGS: [&str; 4] = ["--http-port", "8379", "--protected-mode", "no"];
+
+/// Needs two full-size packets.
+pub fn large_value() -> String {
+    "x".repeat(3000)
+}
+
+pub fn is_ready(cluster: &Cluster, node: usize) -> bool {
+    let endpoint = cluster
+        .endpoint(node)
+        .with_address(([127, 0, 0, 1], 8379).into());
+    let (mut stream, mut response) = (endpoint.stream().unwrap(), String::new());
+    stream
+        .write_all(b"GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n")
+        .unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response.split(' ').nth(1) == Some("200")
+}
+
+/// Waits until the verdict that `node` computes is `verdict`.
+pub fn await_verdict(cluster: &Cluster, node: usize, verdict: &str) {
+    eventually(verdict, || {
+        let health = cluster
+            .try_run(node, "INFO health")
+            .map(|reply| reply.text());
+        health.is_some_and(|text| text.contains(&format!(":{verdict}\r\n")))
+    });
+}
+
+/// Waits until `quorate status` through node 0 prints `text`.
+pub fn await_status(cluster: &Cluster, text: &str) {
+    eventually(text, || {
+        run_tool(cluster, program(), &["status", &cluster.address(0)])
+            .output
+            .contains(text)
+    });
+}
+
+/// Three nodes at the newest cluster version, the leader first.
+fn start(args: &[&str]) -> Option<(Cluster, [usize; 3])> {
+    let mut cluster = Cluster::with_network(3, &[args, &ACCESS_ARGS].concat())?;
+    cluster.bootstrap(3);
+    await_newest_version(&cluster);
+    let leader = cluster.leader();
+    Some((cluster, [leader, (leader + 1) % 3, (leader + 2) % 3]))
+}
+
+pub fn await_newest_version(cluster: &Cluster) {
+    for node in 0..cluster.node_count() {
+        eventually("the newest cluster version", || {
+            let version = cluster.raft_number(node, "raft_cluster_version");
+            version > 0 && version == cluster.raft_number(node, "raft_spoken_version")
+        });
+    }
+}
+
+fn expect_disconnect(mut connection: Connection) {
+    let error = connection.reply().unwrap_err();
+    assert!(
+        !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+        "{error}"
+    );
+}
+
+fn expect_followers_to_take_over(cluster: &Cluster, [leader, followers @ ..]: [usize; 3]) {
+    let write = format!("SET key {}", large_value());
+    for follower in followers {
+        eventually("a large write through a follower", || {
+            cluster.try_run(follower, &write) == Some(ok())
+        });
+    }
+    eventually("another leader", || cluster.leader() != leader);
+    eventually("the old leader is not ready", || !is_ready(cluster, leader));
+    let transfer = cluster.try_run(
+        followers[0],
+        &format!("RAFT TRANSFER {}", cluster.address(leader)),
+    );
+    assert!(
+        transfer.as_ref().is_some_and(|reply| reply.is_error("")),
+        "{transfer:?}"
+    );
+    await_verdict(cluster, followers[0], "degraded");
+    cluster.network().heal();
+    await_verdict(cluster, leader, "healthy");
+    assert_eq!(cluster.connect(leader).run("STRLEN key"), integer(3000));
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn a_leader_whose_links_lose_large_packets_is_replaced() {
+    let Some((cluster, nodes @ [leader, followers @ ..])) = start(&[]) else {
+        return;
+    };
+    followers
+        .iter()
+        .for_each(|follower| cluster.network().drop_large_packets(leader, *follower));
+    expect_followers_to_take_over(&cluster, nodes);
+}
+
+#[test]
+fn a_leader_whose_peer_port_is_blocked_is_replaced() {
+    let Some((cluster, nodes @ [leader, followers @ ..])) = start(&["--read-lease", "yes"]) else {
+        return;
+    };
+    for follower in followers {
+        cluster
+            .network()
+            .block_port(follower, leader, cluster.peer_port(leader));
+    }
+    expect_followers_to_take_over(&cluster, nodes);
+}
+
+#[test]
+fn a_follower_that_gets_no_entries_acts_as_under_a_full_cut() {
+    let Some((cluster, [leader, follower, other])) = start(&[]) else {
+        return;
+    };
+    let [mut reader, mut subscriber] = [follower; 2].map(|node| cluster.connect(node));
+    reader.run("HELLO 3");
+    assert_eq!(reader.run("CLIENT TRACKING on"), ok());
+    assert_eq!(reader.run("GET price"), Value::Nil);
+    subscriber.run("SUBSCRIBE news");
+    for peer in [leader, other] {
+        cluster.network().drop_large_packets(follower, peer);
+    }
+    assert_eq!(
+        cluster
+            .connect(leader)
+            .run(&format!("SET price {}", large_value())),
+        ok()
+    );
+    assert_eq!(reader.reply().unwrap().elements()[0], bulk("invalidate"));
+    eventually("the follower is not ready", || {
+        !is_ready(&cluster, follower)
+    });
+    expect_disconnect(subscriber);
+    assert!(is_ready(&cluster, other));
+}
+
+#[test]
+fn messages_pass_through_a_relay_with_and_without_tls() {
+    let certificates = Certificates::new();
+    let hosts = Vec::from_iter((1..=3).map(|node| format!("10.77.0.{node}")));
+    certificates.issue_with("server", &rcgen::CertificateParams::new(hosts).unwrap());
+    let tls = certificates.server_args(0);
+    let tls = Vec::from_iter(
+        tls.iter()
+            .map(String::as_str)
+            .chain(["--tls-cluster", "yes"]),
+    );
+    for args in [&[][..], &tls] {
+        let Some((cluster, [_, one, other])) = start(args) else {
+            return;
+        };
+        cluster.network().partition(one, other);
+        let link = format!(
+            "broken link from {} to {}",
+            cluster.address(other),
+            cluster.address(one)
+        );
+        await_status(&cluster, &link);
+        let mut subscriber = cluster.connect(one);
+        subscriber.run("SUBSCRIBE news");
+        let mut publisher = cluster.connect(other);
+        cluster.network().sniff_for("confidential");
+        let mut exchange = |number: usize| {
+            let text = format!("{number}confidential{}", large_value());
+            publisher.run(&format!("PUBLISH news {text}"));
+            assert_eq!(
+                format_reply(&subscriber.reply().unwrap()),
+                format!("[message news {text}]")
+            );
+        };
+        exchange(0);
+        // No message is lost or reordered while the calls return to the direct path.
+        cluster.network().heal();
+        let mut number = 0;
+        eventually("the link is repaired", || {
+            number += 1;
+            exchange(number);
+            cluster
+                .info_field(other, "node", "node_link_fault0")
+                .is_empty()
+        });
+        exchange(number + 1);
+        assert_eq!(cluster.network().sniffed_packet_count(), 0);
+        await_verdict(&cluster, one, "healthy");
+    }
+}
+
+#[test]
+fn a_cluster_that_commits_nothing_is_unavailable_until_its_links_are_repaired() {
+    let Some((cluster, [leader, ..])) = start(&[]) else {
+        return;
+    };
+    cluster.network().set_all_links(LinkFaults {
+        drops_large_packets: true,
+        ..LinkFaults::default()
+    });
+    // A leader works until it has to replicate a large entry.
+    let write = format!("SET key {}", large_value());
+    eventually("no leader is left", || {
+        let mut health = (0..3).map(|node| {
+            assert!(cluster.connect(node).run(&write).is_error(""));
+            cluster.connect(node).run("INFO health").text()
+        });
+        health.any(|text| text.contains(":unavailable"))
+    });
+    cluster.network().heal();
+    cluster.await_writable_voters(3);
+    await_verdict(&cluster, leader, "healthy");
+}
+
+#[test]
+fn a_round_trip_above_the_heartbeat_interval_keeps_the_quorum() {
+    // Longer timeouts than the defaults, in the same proportion, so that a busy machine causes no election.
+    let Some((cluster, [leader, follower, _])) = start(&[
+        "--cluster-heartbeat-ms",
+        "150",
+        "--cluster-election-ms",
+        "900",
+    ]) else {
+        return;
+    };
+    let term = cluster.raft_number(leader, "raft_term");
+    cluster.network().set_all_links(LinkFaults {
+        delay: Duration::from_millis(100),
+        ..LinkFaults::default()
+    });
+    std::thread::sleep(Duration::from_secs(5));
+    assert_eq!(cluster.connect(follower).run("SET key value"), ok());
+    assert_eq!(cluster.raft_number(follower, "raft_term"), term);
+}
