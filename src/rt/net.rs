@@ -135,6 +135,13 @@ impl Stream {
         let _ = self.0.shutdown(std::net::Shutdown::Both);
     }
 
+    /// As [`Stream::shutdown`], but closing then discards the unsent data instead of retransmitting it.
+    pub fn abort(&self) {
+        // On failure the data is retransmitted until the connection's timeout.
+        let _ = SockRef::from(&*self.0).set_linger(Some(Duration::ZERO));
+        self.shutdown();
+    }
+
     /// The other side's address.
     pub fn peer(&self) -> Option<SocketAddr> {
         self.0.peer_addr().ok()

@@ -211,17 +211,12 @@ pub async fn check_lasting_fault(cluster: &Rc<Cluster>) -> Result<bool, String> 
         serve(&struck, VERDICT_WITHIN),
     )
     .await;
-    let is_live = match cluster.setup.has_witness {
-        // The witness's entries are small, so it may keep either data node as its leader.
-        true => spared_serve.contains(&true) || struck_serve.contains(&true),
-        false => !spared_serve.contains(&false),
-    };
-    if !is_live {
+    if spared_serve.contains(&false) {
         return Err(format!(
             "{fault}, a connected majority does not serve: {spared_serve:?}"
         ));
     }
-    if spared_serve.contains(&false) || struck_serve.contains(&false) {
+    if struck_serve.contains(&false) {
         rt::sleep(VERDICT_WITHIN.saturating_sub(started.elapsed())).await;
         let seeds = spared.iter().take(1).chain(&struck);
         for problems in join_all(seeds.map(|seed| network_problems(seed))).await {

@@ -139,6 +139,10 @@ pub const UNCALLABLE_DECLINE_MS: u64 = 10_000;
 /// The size of a probe: more than a jumbo frame, and less than TCP's initial congestion window.
 pub const PEER_PROBE_BYTES: usize = 10 * 1024;
 
+/// An append that has waited this long for the data voters goes to a witness behind a probe: longer than a usual commit,
+/// and shorter than it takes a voter to fall out of sync.
+pub const WITNESS_PROBE_AFTER_MS: u64 = 200;
+
 /// How many relays one check probes: all other nodes of two groups of three.
 pub const RELAYS_PROBED_MAX: usize = 4;
 

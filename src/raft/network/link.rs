@@ -378,7 +378,7 @@ impl Link {
             Some(TcpProgress::Transferring) => self.last_progress_at.set(now),
             Some(TcpProgress::Stalled) if self.dialer.local.repairs_links() => {
                 self.route.borrow_mut().on_stalled(now.real);
-                stream.shutdown();
+                stream.abort();
                 return false;
             }
             Some(TcpProgress::Stalled | TcpProgress::Quiet) | None => {}

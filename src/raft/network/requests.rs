@@ -3,6 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use bytes::BufMut;
 use futures::future::{FutureExt, LocalBoxFuture};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -14,7 +15,7 @@ use super::dial::{Dialer, LinkTarget};
 use super::link::await_response;
 use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
-use crate::base::limits::{PEER_CONNECT_TIMEOUT_MS, PEER_EAGER_COMMIT_WINDOW_MS};
+use crate::base::limits::{PEER_CONNECT_TIMEOUT_MS, PEER_EAGER_COMMIT_WINDOW_MS, PEER_PROBE_BYTES};
 use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
 use crate::raft::types::{AppendResponse, TypeConfig, Vote};
 use crate::raft::wire;
@@ -150,6 +151,17 @@ impl RaftTransport for Transport {
             let has_failed = dialer.connect(None).await.is_err();
             has_failed && started.elapsed() < Duration::from_millis(PEER_CONNECT_TIMEOUT_MS)
         })
+    }
+
+    fn queue_probe(&self, to: &Peer) {
+        if let Ok(target) = self.target(to, ConnectionClass::Entries)
+            && self.0.local.repairs_links()
+        {
+            // The next append reports an error.
+            drop(self.request(target, RequestKind::Probe, |out| {
+                out.put_bytes(0, PEER_PROBE_BYTES)
+            }));
+        }
     }
 
     fn can_replicate_to(&self, to: &Peer) -> bool {

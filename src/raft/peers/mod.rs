@@ -93,6 +93,9 @@ pub(super) trait RaftTransport {
         Box::pin(async { false })
     }
 
+    /// Makes later appends to a node arrive only if full-size packets do.
+    fn queue_probe(&self, _to: &Peer) {}
+
     /// False if entries are known not to reach a node.
     fn can_replicate_to(&self, _to: &Peer) -> bool {
         true

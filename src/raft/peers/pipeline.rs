@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::AsyncRuntime;
@@ -20,7 +20,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use crate::base::limits::{
     PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT, PEER_COMMIT_DELAY_MS,
-    PEER_HELD_RESPONSES_MAX,
+    PEER_HELD_RESPONSES_MAX, WITNESS_PROBE_AFTER_MS,
 };
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, AppendResponse, LogId, TypeConfig, Vote};
@@ -48,8 +48,9 @@ pub(super) struct Pipeline<S> {
     /// The log id at which the last sent append ended; the outer `None` means that no append was sent yet.
     last_sent_id: Option<Option<LogId>>,
     delayed_commit_notice: Option<CommitNotice>,
-    /// An append that must not be sent to a witness yet, and a future that resolves once it may be sent.
-    deferred_append: Option<(AppendEntriesRequest<TypeConfig>, ConditionFuture)>,
+    /// An append that must not be sent to a witness yet, a future that resolves once it may be sent, and since when it
+    /// waits.
+    deferred_append: Option<(AppendEntriesRequest<TypeConfig>, ConditionFuture, Instant)>,
     /// The acks that are withheld from openraft until a voter in another zone has the entry: the leader's vote, and
     /// the entry.
     withheld_acks: VecDeque<(Vote, Option<LogId>)>,
@@ -117,7 +118,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             request.entries.iter_mut().for_each(types::strip_payload);
             let gate =
                 self.wait_for_condition(EntryCondition::MaySendToWitness, request.vote, index);
-            self.deferred_append = Some((request, gate));
+            self.deferred_append = Some((request, gate, Instant::now()));
             return;
         }
         if !self.is_delayable_commit_notice(&request) {
@@ -148,12 +149,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     /// If a deferred append can never be sent.
     fn poll_input(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         loop {
-            if let Some((_, gate)) = &mut self.deferred_append
+            if let Some((_, gate, _)) = &mut self.deferred_append
                 && gate.poll_unpin(context)?.is_pending()
             {
                 return Ok(());
             }
-            if let Some((request, _)) = self.deferred_append.take() {
+            if let Some((request, _, since)) = self.deferred_append.take() {
+                // A data voter may lack the entry because this node cannot send large packets. The witness must not get
+                // ahead of that voter then, or neither node could lead.
+                if since.elapsed() >= Duration::from_millis(WITNESS_PROBE_AFTER_MS) {
+                    self.peer_context.peers.queue_probe(&self.target);
+                }
                 self.send(request);
             }
             let may_poll = self.is_input_pending || self.has_capacity();

@@ -498,6 +498,11 @@ impl Stream {
         self.0.close();
     }
 
+    /// What was sent may still arrive, as a packet in flight would.
+    pub fn abort(&self) {
+        self.0.close();
+    }
+
     pub fn peer(&self) -> Option<SocketAddr> {
         Some(self.0.peer)
     }
