@@ -149,6 +149,10 @@ pub const ENTRIES_IN_FLIGHT: usize = 1;
 /// trip on average before it is proposed. In the simulator the threshold is near the simulated network latency, so that
 /// both modes occur. A follower pipelines its forward calls by the same limits.
 pub const DISTANT_QUORUM_US_MIN: u64 = if cfg!(feature = "sim") { 250 } else { 600 };
+
+/// The longest that an entry waits for more commands. The wait follows the average commit time, which one stall of the
+/// disk inflates for many entries. This is about one fsync of a rotating disk.
+pub const BATCH_WINDOW_MS_MAX: u64 = 10;
 pub const ENTRIES_PIPELINED_MAX: usize = 16;
 
 /// The size at which the Raft core closes an entry and starts a new one, so that entries are replicated and applied in

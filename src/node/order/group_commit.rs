@@ -17,7 +17,7 @@
 use std::time::{Duration, Instant};
 
 use crate::base::clock::moving_average;
-use crate::base::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
+use crate::base::limits::{BATCH_WINDOW_MS_MAX, DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
 
 /// The batch window lasts at most the average time from proposal to commit, divided by this.
 const BATCH_WINDOW_DIVISOR: u32 = 2;
@@ -115,6 +115,7 @@ impl GroupCommit {
     /// After a commit, makes the next entry wait for `commands` commands: those just answered plus those queued.
     pub fn open_batch_window(&mut self, commands: usize, now: Instant) {
         let delay_max = (self.write_time + self.write_to_commit_time) / BATCH_WINDOW_DIVISOR;
+        let delay_max = delay_max.min(Duration::from_millis(BATCH_WINDOW_MS_MAX));
         self.batch_window = self.waits_for_commit().then(|| BatchWindow {
             commands,
             until: now + delay_max,
@@ -222,5 +223,14 @@ mod tests {
             None,
             "entries are not delayed if the commit takes long after the write"
         );
+    }
+
+    #[test]
+    fn a_disk_stall_does_not_stretch_later_batch_windows() {
+        let (mut group_commit, now) = (GroupCommit::default(), Instant::now());
+        simulate_entries(&mut group_commit, 1, 3_000_000, 100);
+        group_commit.open_batch_window(2, now);
+        let deadline = now + Duration::from_millis(BATCH_WINDOW_MS_MAX);
+        assert_eq!(group_commit.delay_deadline(1, now), Some(deadline));
     }
 }
