@@ -190,6 +190,20 @@ pub async fn check_lasting_fault(cluster: &Rc<Cluster>) -> Result<bool, String> 
         return Ok(false);
     }
     let ((victim, peers), breakage) = (pick_links(cluster), Breakage::random());
+    check_fault(cluster, &victim, &peers, breakage).await?;
+    Ok(true)
+}
+
+/// Runs both checks under `breakage` between `victim` and `peers`, and then repairs the links.
+///
+/// # Errors
+/// The check that failed.
+pub async fn check_fault(
+    cluster: &Cluster,
+    victim: &Machine,
+    peers: &[u64],
+    breakage: Breakage,
+) -> Result<(), String> {
     let fault = format!(
         "with {breakage:?} between node {} and {peers:?}",
         victim.number
@@ -228,5 +242,5 @@ pub async fn check_lasting_fault(cluster: &Rc<Cluster>) -> Result<bool, String> 
         }
     }
     reset_all_links(cluster);
-    cluster.violation.take().map_or(Ok(true), Err)
+    cluster.violation.take().map_or(Ok(()), Err)
 }

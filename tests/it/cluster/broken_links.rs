@@ -30,14 +30,14 @@ pub fn is_ready(cluster: &Cluster, node: usize) -> bool {
     response.split(' ').nth(1) == Some("200")
 }
 
-/// Waits until the verdict that `node` computes is `verdict`.
+/// Whether the verdict that `node` computes is `verdict`.
+fn has_verdict(cluster: &Cluster, node: usize, verdict: &str) -> bool {
+    let report = cluster.connect(node).run("INFO health").text();
+    serde_json::from_str::<serde_json::Value>(&report).unwrap()["health"] == verdict
+}
+
 pub fn await_verdict(cluster: &Cluster, node: usize, verdict: &str) {
-    eventually(verdict, || {
-        let health = cluster
-            .try_run(node, "INFO health")
-            .map(|reply| reply.text());
-        health.is_some_and(|text| text.contains(&format!(":{verdict}\r\n")))
-    });
+    eventually(verdict, || has_verdict(cluster, node, verdict));
 }
 
 /// Waits until `quorate status` through node 0 prints `text`.
@@ -213,11 +213,10 @@ fn a_cluster_that_commits_nothing_is_unavailable_until_its_links_are_repaired() 
     // A leader works until it has to replicate a large entry.
     let write = format!("SET key {}", large_value());
     eventually("no leader is left", || {
-        let mut health = (0..3).map(|node| {
+        (0..3).any(|node| {
             assert!(cluster.connect(node).run(&write).is_error(""));
-            cluster.connect(node).run("INFO health").text()
-        });
-        health.any(|text| text.contains(":unavailable"))
+            has_verdict(&cluster, node, "unavailable")
+        })
     });
     cluster.network().heal();
     cluster.await_writable_voters(3);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate::rt::sim::Bug;
 
 use super::{Scenario, Stage, expect, expect_bug_detected};
-use crate::broken_links::{Breakage, network_problems, serves_by};
+use crate::broken_links::{Breakage, check_fault, network_problems, serves_by};
 use crate::nemesis::{reset_all_links, sleep_random_ms};
 use crate::reply::Reply;
 
@@ -70,6 +70,17 @@ pub(super) async fn separate_leaders(stage: &Stage, breakage: Breakage) -> Resul
     }
 }
 
+pub(super) async fn mute_follower(stage: &Stage) -> Result<(), String> {
+    let peers = [stage.leader.number, stage.followers[1].number];
+    check_fault(
+        &stage.cluster,
+        &stage.followers[0],
+        &peers,
+        Breakage::CannotSendLargePackets,
+    )
+    .await
+}
+
 pub(super) async fn slow_down(stage: &Stage) -> Result<(), String> {
     for (first, second) in [(1, 2), (1, 3), (2, 3)] {
         Breakage::Slow.apply(first, second);
@@ -122,4 +133,15 @@ fn calls_pass_through_a_relay_until_their_link_is_repaired() {
 #[test]
 fn slow_links_cause_no_election() {
     expect(Scenario::Distance, 1, |seen| seen.has_kept_leader);
+}
+
+#[test]
+fn checkers_detect_a_verdict_that_hides_a_broken_link() {
+    expect(Scenario::MuteFollower, 1, |seen| seen.has_kept_leader);
+    expect_bug_detected(
+        Bug::HideLinkFaults,
+        Scenario::MuteFollower,
+        1,
+        "the verdict is healthy",
+    );
 }

@@ -71,6 +71,8 @@ enum Scenario {
     LeaderLinks(Breakage),
     /// The link between the leaders of two groups breaks, and is repaired later.
     LinkBetweenLeaders(Breakage),
+    /// A follower gets all entries, but cannot forward large commands.
+    MuteFollower,
     /// All links are slow, and carry large values.
     Distance,
 }
@@ -211,6 +213,7 @@ impl Scenario {
             Scenario::LinkBetweenLeaders(breakage) => {
                 links::separate_leaders(stage, breakage).await?
             }
+            Scenario::MuteFollower => links::mute_follower(stage).await?,
             Scenario::Distance => links::slow_down(stage).await?,
             Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
         }
