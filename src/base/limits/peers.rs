@@ -139,7 +139,7 @@ pub const UNCALLABLE_DECLINE_MS: u64 = 10_000;
 /// The size of a probe: more than a jumbo frame, and less than TCP's initial congestion window.
 pub const PEER_PROBE_BYTES: usize = 10 * 1024;
 
-/// An append that has waited this long for the data voters goes to a witness behind a probe: longer than a usual commit,
+/// A witness is probed once its append has waited this long for the data voters: longer than a usual commit,
 /// and shorter than it takes a voter to fall out of sync.
 pub const WITNESS_PROBE_AFTER_MS: u64 = 200;
 
@@ -161,7 +161,7 @@ pub const GROUP_UNREACHABLE_REPORT_MS: u64 = 2500;
 /// A node counts as missing writes once it has taken this long to apply a committed entry.
 pub const ENTRY_OVERDUE_MS: u64 = 1000;
 
-/// After this long without a quorum, a node disconnects the subscribers that it had, since they may be missing messages.
+/// A node disconnects a subscriber that it has had for this long without a quorum, since it may be missing messages.
 pub const SUBSCRIBER_CUT_OFF_MS: u64 = 5000;
 
 const _: () = assert!(PEER_TIMEOUT_CHECK_MS * 2 < PEER_VOTE_TIMEOUT_MS);

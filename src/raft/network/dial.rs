@@ -105,7 +105,7 @@ pub(super) struct DialError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// No TCP connection was established.
+    /// No TCP connection or tunnel was established.
     NoConnection,
     /// An established connection has stopped delivering data.
     DataLost,
@@ -161,7 +161,13 @@ impl Dialer {
         for secret in self.local.auth.secrets() {
             let started = Instant::now();
             let stream = match relay {
-                Some(relay) => Box::pin(self.open_tunnel(relay, &address)).await?,
+                Some(relay) => {
+                    let opened = Box::pin(self.open_tunnel(relay, &address)).await;
+                    opened.map_err(|failure| DialError {
+                        cause: Cause::NoConnection,
+                        ..failure
+                    })?
+                }
                 None => {
                     let connect = connect_tcp(&address, self.local.auth.allows_remote());
                     net::with_timeout(timeout, connect)

@@ -24,11 +24,12 @@ use super::dial::{ConnectError, DialError, Dialer, LinkTarget, LocalNode};
 use super::frame::{Frame, FrameError};
 use super::route::Route;
 use crate::base::limits::{
-    CONNECT_FAILURE_VALID_MS, PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS,
-    PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TIMEOUT_CHECK_MS,
+    CONNECT_FAILURE_VALID_MS, LINK_STALL_MS, PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN,
+    PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
+    PEER_TIMEOUT_CHECK_MS,
 };
 use crate::rt::CoreInstant;
-use crate::rt::net::Stream;
+use crate::rt::net::{self, Stream};
 use crate::rt::socket::TcpProgress;
 
 pub(super) struct Link {
@@ -45,6 +46,8 @@ pub(super) struct Link {
     /// time, a response that a busy event loop has not read yet would count as a timeout.
     last_request_at: Cell<CoreInstant>,
     last_progress_at: Cell<CoreInstant>,
+    /// When the connection was first seen to be stalled, if it still is.
+    stalled_at: Cell<Option<Instant>>,
     backoff_ms: Cell<u64>,
     has_connected_before: Cell<bool>,
     /// When and why the last attempt to connect failed, if it did.
@@ -90,6 +93,7 @@ impl Link {
             next_request_id: Cell::new(1),
             last_request_at: Cell::new(CoreInstant::now()),
             last_progress_at: Cell::new(CoreInstant::now()),
+            stalled_at: Cell::new(None),
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
             has_connected_before: Cell::new(false),
             connect_failure: RefCell::default(),
@@ -189,6 +193,7 @@ impl Link {
             Ok((channel, reader)) => {
                 let reason = self.exchange_frames(&channel, reader).await;
                 channel.stream().shutdown();
+                self.stalled_at.set(None);
                 self.route.borrow_mut().on_closed(Instant::now());
                 reason
             }
@@ -248,24 +253,38 @@ impl Link {
         successor.route.replace(self.route.take());
         successor.state.replace(LinkState::Connecting);
         let barrier = self.request(RequestKind::Probe, |_| {});
-        // With a full queue there is no barrier, and only closing keeps the requests in order.
-        if barrier.is_err() {
-            self.close();
-        }
         let (retired, next) = (self.clone(), successor.clone());
         crate::rt::spawn(async move {
-            // An error means that the connection has ended, as before any reconnect.
-            let _ = await_response(barrier).await;
-            next.run_connection().await;
-        });
-        crate::rt::spawn(async move {
+            let has_barrier = barrier.is_ok();
+            let mut barrier = pin!(await_response(barrier));
+            let interval = Duration::from_millis(PEER_TIMEOUT_CHECK_MS);
+            retired.last_progress_at.set(CoreInstant::now());
+            // Without a response to the barrier, only closing keeps the requests in order.
+            let mut is_ordered = false;
+            while has_barrier && retired.is_advancing() {
+                if let Some(response) = net::with_timeout(interval, &mut barrier).await {
+                    is_ordered = response.is_ok();
+                    break;
+                }
+                retired.close_if_dead_or_idle(CoreInstant::now());
+            }
+            if !is_ordered {
+                retired.close();
+            }
+            crate::rt::spawn(next.run_connection());
             while retired.is_up() && !retired.pending_requests.borrow().is_empty() {
-                crate::rt::sleep(Duration::from_millis(PEER_TIMEOUT_CHECK_MS)).await;
+                crate::rt::sleep(interval).await;
                 retired.close_if_dead_or_idle(CoreInstant::now());
             }
             retired.close();
         });
         Some(successor)
+    }
+
+    fn is_advancing(&self) -> bool {
+        self.stalled_at.get().is_none()
+            && self.last_progress_at.get().elapsed()
+                < Duration::from_millis(PEER_CONNECT_TIMEOUT_MS)
     }
 
     /// Sends and receives until the connection ends. Returns why it ended.
@@ -374,14 +393,15 @@ impl Link {
         let pending = self.pending_requests.borrow();
         // Votes and heartbeats are small, and a busy peer's kernel acknowledges them too.
         let is_watched = !pending.is_empty() && self.dialer.target.class != ConnectionClass::Votes;
-        match is_watched.then(|| stream.progress()) {
-            Some(TcpProgress::Transferring) => self.last_progress_at.set(now),
-            Some(TcpProgress::Stalled) if self.dialer.local.repairs_links() => {
-                self.route.borrow_mut().on_stalled(now.real);
-                stream.abort();
-                return false;
-            }
-            Some(TcpProgress::Stalled | TcpProgress::Quiet) | None => {}
+        let progress = is_watched.then(|| stream.progress());
+        if progress == Some(TcpProgress::Transferring) {
+            self.last_progress_at.set(now);
+        }
+        let is_stalled =
+            progress == Some(TcpProgress::Stalled) && self.dialer.local.repairs_links();
+        if self.record_stall(is_stalled, now.real) {
+            stream.abort();
+            return false;
         }
         let oldest = pending
             .values()
@@ -393,6 +413,32 @@ impl Link {
             stream.shutdown();
         }
         false
+    }
+
+    /// Reports the start or end of a stall to the route. Returns whether to give up the connection. A direct one gets
+    /// as long as the kernel would give it, since closing loses the requests in flight.
+    fn record_stall(&self, is_stalled: bool, now: Instant) -> bool {
+        let (mut route, earlier) = (self.route.borrow_mut(), self.stalled_at.take());
+        if !is_stalled {
+            if earlier.is_some() {
+                route.on_stall_ended();
+            }
+            return false;
+        }
+        let since = earlier.unwrap_or(now);
+        self.stalled_at.set(Some(since));
+        route.on_stalled(now);
+        route.relay().is_some()
+            || now - since >= Duration::from_millis(PEER_TCP_TIMEOUT_MS - LINK_STALL_MS)
+    }
+
+    /// Gives up the relay, and the connection through it.
+    pub(super) fn abandon_relay(&self) {
+        self.route.borrow_mut().on_closed(Instant::now());
+        self.dial_attempt.set(None);
+        if let LinkState::Up(stream, _) = &*self.state.borrow() {
+            stream.abort();
+        }
     }
 
     pub(super) fn recent_connect_error(&self) -> Option<ConnectError> {
@@ -421,8 +467,10 @@ impl Link {
     pub(super) fn close(&self) {
         let state = self.state.replace(LinkState::Closed);
         self.outbox.close();
-        if let LinkState::Up(stream, _) = state {
-            stream.shutdown();
+        match state {
+            LinkState::Up(stream, _) if self.stalled_at.get().is_some() => stream.abort(),
+            LinkState::Up(stream, _) => stream.shutdown(),
+            _ => {}
         }
     }
 }

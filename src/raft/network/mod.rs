@@ -15,7 +15,7 @@
 //! secret or certificates, connections from other machines are rejected ([`admission`]). Traffic is encrypted by TLS,
 //! or with keys derived from the secret ([`noise`]).
 //!
-//! A connection that stops delivering data is closed within a second. Calls then take a [`tunnel`] through a third node,
+//! A connection that stops delivering data is noticed within a second. Calls then take a [`tunnel`] through a third node,
 //! and Raft sees a partition ([`repair`]).
 //!
 //! Invariants

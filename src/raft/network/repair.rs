@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 
 use super::CallError;
 use super::connection_class::{CALLS_FAIL, ConnectionClass};
-use super::dial::LinkTarget;
+use super::dial::{Cause, LinkTarget};
 use super::link::Link;
 use super::transport::{Transport, TransportState};
 use crate::base::address::NodeAddress;
@@ -184,12 +184,13 @@ impl TransportState {
                 self.report_failing_calls(id);
             }
             if link.route.borrow_mut().start_check(now) {
-                let seeks_relay = observed_from.is_some() && link.route.borrow().relay().is_none();
-                let relays = seeks_relay.then(|| pick_relays(&nodes, &links));
-                rt::spawn(
-                    self.clone()
-                        .check_paths(link.clone(), relays.unwrap_or_default()),
-                );
+                let relays = match link.route.borrow().relay() {
+                    // A relay that hangs closes nothing, and its kernel keeps acknowledging.
+                    Some(relay) => vec![relay.clone()],
+                    None if observed_from.is_some() => pick_relays(&nodes, &links),
+                    None => Vec::new(),
+                };
+                rt::spawn(self.clone().check_paths(link.clone(), relays));
             }
         }
     }
@@ -242,6 +243,14 @@ impl TransportState {
                     route.on_direct_probe_passed();
                     break;
                 }
+                (Some(relay), Err(failure))
+                    if route.relay() == Some(&relay) && failure.cause != Cause::Inconclusive =>
+                {
+                    drop(route);
+                    link.abandon_relay();
+                    break;
+                }
+                (Some(_), Ok(())) if route.relay().is_some() => {}
                 (Some(relay), Ok(())) => {
                     has_changed = route.on_relay_found(relay);
                     break;

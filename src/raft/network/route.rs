@@ -80,6 +80,13 @@ impl Route {
         self.check_due = Some(now);
     }
 
+    /// Records that the data of a stalled connection has arrived after all.
+    pub(super) fn on_stall_ended(&mut self) {
+        if self.relay.is_none() {
+            (self.fault, self.failing_since) = (None, None);
+        }
+    }
+
     /// Records a failed attempt to connect on the current route.
     pub(super) fn on_dial_failed(&mut self, failure: &DialError, started: Instant, now: Instant) {
         match self.relay {
@@ -167,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_probe_ends_a_fault_that_lost_data() {
+    fn a_handshake_does_not_end_a_fault_that_lost_data() {
         let (mut route, now) = (Route::default(), Instant::now());
         fail(&mut route, Cause::NoConnection, now);
         assert!(route.fault().is_some());
@@ -177,6 +184,9 @@ mod tests {
         fail(&mut route, Cause::NoConnection, now);
         route.on_connected();
         assert!(route.fault().is_some());
+        route.on_stall_ended();
+        assert!(route.fault().is_none() && route.is_in_doubt());
+        route.on_stalled(now);
         route.on_direct_probe_passed();
         assert!(route.fault().is_none() && !route.is_in_doubt());
     }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::AsyncRuntime;
@@ -48,9 +48,8 @@ pub(super) struct Pipeline<S> {
     /// The log id at which the last sent append ended; the outer `None` means that no append was sent yet.
     last_sent_id: Option<Option<LogId>>,
     delayed_commit_notice: Option<CommitNotice>,
-    /// An append that must not be sent to a witness yet, a future that resolves once it may be sent, and since when it
-    /// waits.
-    deferred_append: Option<(AppendEntriesRequest<TypeConfig>, ConditionFuture, Instant)>,
+    /// An append that must not be sent to a witness yet, and a future that resolves once it may be sent.
+    deferred_append: Option<(AppendEntriesRequest<TypeConfig>, ConditionFuture)>,
     /// The acks that are withheld from openraft until a voter in another zone has the entry: the leader's vote, and
     /// the entry.
     withheld_acks: VecDeque<(Vote, Option<LogId>)>,
@@ -118,7 +117,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             request.entries.iter_mut().for_each(types::strip_payload);
             let gate =
                 self.wait_for_condition(EntryCondition::MaySendToWitness, request.vote, index);
-            self.deferred_append = Some((request, gate, Instant::now()));
+            self.deferred_append = Some((request, self.probe_while_waiting(gate)));
             return;
         }
         if !self.is_delayable_commit_notice(&request) {
@@ -131,6 +130,20 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                 self.delayed_commit_notice = Some(CommitNotice { request, timer });
             }
         }
+    }
+
+    /// Queues a probe for the witness if `gate` takes long. A data voter may lack the entry because this node cannot
+    /// send large packets. The witness must not get ahead of that voter then, or neither node could lead.
+    fn probe_while_waiting(&self, mut gate: ConditionFuture) -> ConditionFuture {
+        let (peers, witness) = (self.peer_context.peers.clone(), self.target.clone());
+        Box::pin(async move {
+            let delay = Duration::from_millis(WITNESS_PROBE_AFTER_MS);
+            if let Ok(result) = Glommio::timeout(delay, &mut gate).await {
+                return result;
+            }
+            peers.queue_probe(&witness);
+            gate.await
+        })
     }
 
     fn wait_for_condition(
@@ -149,17 +162,12 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     /// If a deferred append can never be sent.
     fn poll_input(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         loop {
-            if let Some((_, gate, _)) = &mut self.deferred_append
+            if let Some((_, gate)) = &mut self.deferred_append
                 && gate.poll_unpin(context)?.is_pending()
             {
                 return Ok(());
             }
-            if let Some((request, _, since)) = self.deferred_append.take() {
-                // A data voter may lack the entry because this node cannot send large packets. The witness must not get
-                // ahead of that voter then, or neither node could lead.
-                if since.elapsed() >= Duration::from_millis(WITNESS_PROBE_AFTER_MS) {
-                    self.peer_context.peers.queue_probe(&self.target);
-                }
+            if let Some((request, _)) = self.deferred_append.take() {
                 self.send(request);
             }
             let may_poll = self.is_input_pending || self.has_capacity();

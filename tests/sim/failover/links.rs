@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::rt::sim::Bug;
+use quorate::rt::sim::{self, Bug};
 
 use super::{Scenario, Stage, expect, expect_bug_detected};
 use crate::broken_links::{Breakage, check_fault, network_problems, serves_by};
-use crate::nemesis::{reset_all_links, sleep_random_ms};
+use crate::cluster::{address, machine_number};
+use crate::nemesis::{isolate, reset_all_links, sleep_random_ms};
 use crate::reply::Reply;
 
 /// The clients' longest pause between two pipelines.
@@ -68,6 +69,53 @@ pub(super) async fn separate_leaders(stage: &Stage, breakage: Breakage) -> Resul
         [] => Ok(()),
         problems => Err(format!("after the repair: {problems:?}")),
     }
+}
+
+pub(super) async fn freeze_relay(stage: &Stage) -> Result<(), String> {
+    let (first, second) = (
+        &stage.leader,
+        stage.outsiders.iter().find(|one| one.is_leader()),
+    );
+    Breakage::Cut.apply(
+        first.number,
+        second.ok_or("the other group has no leader")?.number,
+    );
+    serves_by(first, within_s(3)).await;
+    sleep_random_ms(4000, 4100).await;
+    let (problems, own) = (
+        network_problems(first).await?,
+        format!("from {}", address(first.number)),
+    );
+    let own = problems.iter().find(|problem| problem.contains(&own));
+    let (_, relay) = own
+        .and_then(|problem| problem.rsplit_once("through "))
+        .ok_or("no relay is named")?;
+    let relay = stage.cluster.machine(machine_number(relay));
+    sim::suspend(relay.process().ok_or("the relay is down")?);
+    match serves_by(first, within_s(4)).await {
+        true => Ok(()),
+        false => Err("the calls stay with the frozen relay".into()),
+    }
+}
+
+pub(super) async fn interrupt_subscriber(stage: &Stage) -> Result<(), String> {
+    let node = &stage.followers[0];
+    let subscriber = node.connect().ok_or("the node is down")?;
+    subscriber
+        .send_and_await_last_reply(&["SUBSCRIBE news".into()], Duration::from_secs(3))
+        .await?;
+    let message = subscriber.next_message();
+    isolate(&stage.cluster, node.number);
+    let publisher = stage.leader.connect().ok_or("the leader is down")?;
+    let _count = publisher.send(&["PUBLISH news text".into()]);
+    sleep_random_ms(1000, 1200).await;
+    reset_all_links(&stage.cluster);
+    subscriber.receive(message, Duration::from_secs(3)).await?;
+    sleep_random_ms(2000, 2100).await;
+    subscriber
+        .is_open()
+        .then_some(())
+        .ok_or("the subscriber was disconnected".into())
 }
 
 pub(super) async fn mute_follower(stage: &Stage) -> Result<(), String> {
@@ -144,4 +192,14 @@ fn checkers_detect_a_verdict_that_hides_a_broken_link() {
         1,
         "the verdict is healthy",
     );
+}
+
+#[test]
+fn relay_that_hangs_is_replaced() {
+    expect(Scenario::FrozenRelay, 2, |seen| seen.has_kept_leader);
+}
+
+#[test]
+fn short_interruption_loses_no_message() {
+    expect(Scenario::ShortInterruption, 1, |seen| seen.has_kept_leader);
 }

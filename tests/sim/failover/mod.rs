@@ -73,6 +73,10 @@ enum Scenario {
     LinkBetweenLeaders(Breakage),
     /// A follower gets all entries, but cannot forward large commands.
     MuteFollower,
+    /// The node that relays the calls between two leaders is suspended.
+    FrozenRelay,
+    /// A subscriber's node is cut off for a second.
+    ShortInterruption,
     /// All links are slow, and carry large values.
     Distance,
 }
@@ -214,6 +218,8 @@ impl Scenario {
                 links::separate_leaders(stage, breakage).await?
             }
             Scenario::MuteFollower => links::mute_follower(stage).await?,
+            Scenario::FrozenRelay => links::freeze_relay(stage).await?,
+            Scenario::ShortInterruption => links::interrupt_subscriber(stage).await?,
             Scenario::Distance => links::slow_down(stage).await?,
             Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
         }
