@@ -266,6 +266,11 @@ impl EventListener {
                         EventKind::ReadyKey => self.wait_queues.on_events(&events),
                         kind => self.output.push_output(GroupOutput::Events(kind, events)),
                     }
+                    // The source may have been deposed without knowing its successor.
+                    if !is_up_to_date && stream.kind != EventKind::Notification {
+                        is_patient = false;
+                        self.pause_and_find_leader(stream.group).await;
+                    }
                 }
             }
             let is_late = clock::monotonic_ms() >= stream.fresh_ms.get() + EVENT_SOURCE_TIMEOUT_MS;
