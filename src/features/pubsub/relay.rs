@@ -266,8 +266,7 @@ impl Relay {
         Some(ok())
     }
 
-    /// Disconnects the subscribers that this node had when it lost contact with its group, at `since`. No node can report
-    /// a gap to it meanwhile.
+    /// Disconnects the subscribers that this node has had `since` a time after which it was cut off from other nodes.
     pub fn on_cut_off(&self, since: Instant) {
         let mut gap = Gap::all_channels();
         gap.last_published_at = since;

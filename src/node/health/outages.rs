@@ -48,7 +48,7 @@ pub(super) fn stalled_step(node: &NodeInfo, address: &str) -> Option<Problem> {
     let (name, ms) = node.list("node_outage").next()?.split_once(' ')?;
     let (kind, what) = match Step::ALL.into_iter().find(|step| step.name() == name) {
         Some(Step::Script) => (Kind::SCRIPT_BUSY, "scripts have kept it busy"),
-        Some(Step::Commit) => (Kind::COMMITS_STALLED, "no write has committed"),
+        Some(Step::Commit) => (Kind::COMMITS_STALLED, "a write has waited for its commit"),
         Some(Step::Handover) => (
             Kind::MOVE_STALLED,
             "the slots of its move have waited for their handover",

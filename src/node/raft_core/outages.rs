@@ -4,7 +4,7 @@
 //! must apply what it knows to be committed. The verdict (`node/health/`), `/readyz`, client-side caching and pub/sub
 //! act on the result.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,8 @@ enum Wait {
 pub struct Outages {
     /// For each wait in progress: a number that changes with any progress, and since when it has been the same.
     waits: RefCell<BTreeMap<Wait, (u64, u64)>>,
-    has_cut_off_subscribers: Cell<bool>,
+    /// The unreachable groups from which no node is connected either.
+    silent_groups: RefCell<Vec<u16>>,
 }
 
 impl Outages {
@@ -47,8 +48,17 @@ impl Outages {
             .replace(current.into_iter().map(with_start).collect());
     }
 
-    fn number(&self, wait: Wait) -> Option<u64> {
-        self.waits.borrow().get(&wait).map(|(number, _)| *number)
+    /// The wait of a step that has `reached` an index on its way to `goal`. It is for one goal at a time, so a step that
+    /// advances too slowly is overdue too, as through the fragments of a large value.
+    fn wait_for_index(&self, step: Step, reached: u64, goal: u64) -> Option<(Wait, u64)> {
+        let earlier = self
+            .waits
+            .borrow()
+            .get(&Wait::Step(step))
+            .map(|(index, _)| *index);
+        let is_ahead = |index: &u64| (reached + 1..=goal).contains(index);
+        let awaited = earlier.into_iter().chain([goal]).find(is_ahead);
+        awaited.map(|index| (Wait::Step(step), index))
     }
 
     fn duration_ms(&self, wait: Wait) -> u64 {
@@ -78,42 +88,53 @@ impl RaftCore {
         if lua::is_long_script_running() {
             waits.push((Wait::Step(Step::Script), 0));
         }
-        let Some(cluster) = self.cluster.as_ref().filter(|_| !self.is_standalone()) else {
-            waits.extend(self.waits_for_other_groups(catalog));
-            return self.health.outages.update(waits, clock::monotonic_ms());
+        let (outages, now_ms) = (&self.health.outages, clock::monotonic_ms());
+        let Some(rpc) = self.cluster.as_ref().map(|cluster| &cluster.rpc) else {
+            return outages.update(waits, now_ms);
         };
-        let state = self.group.state();
-        if !state.has_quorum {
-            waits.push((Wait::Quorum, 0));
-        } else if !self.group.is_witness() {
-            waits.extend(self.waits_for_log(&state, &cluster.rpc));
-            waits.extend(self.waits_for_other_groups(catalog));
+        match (!self.is_standalone()).then(|| self.group.state()) {
+            Some(state) if !state.has_quorum => waits.push((Wait::Quorum, 0)),
+            Some(_) if self.group.is_witness() => {}
+            state => {
+                waits.extend(
+                    state
+                        .iter()
+                        .flat_map(|state| self.waits_for_log(state, rpc)),
+                );
+                waits.extend(self.waits_for_other_groups(catalog));
+            }
         }
-        self.health.outages.update(waits, clock::monotonic_ms());
-        let overdue_ms = self.health.outages.duration_ms(Wait::Step(Step::Apply));
-        cluster
-            .rpc
-            .misses_entries
-            .set(overdue_ms >= ENTRY_OVERDUE_MS);
+        outages.update(waits, now_ms);
+        rpc.misses_entries
+            .set(outages.duration_ms(Wait::Step(Step::Apply)) >= ENTRY_OVERDUE_MS);
+        self.disconnect_cut_off_subscribers(rpc);
+    }
 
-        let isolated_ms = self.health.outages.duration_ms(Wait::Quorum);
-        let is_cut_off = isolated_ms >= SUBSCRIBER_CUT_OFF_MS;
-        if !self
-            .health
-            .outages
-            .has_cut_off_subscribers
-            .replace(is_cut_off)
-            && is_cut_off
-        {
-            let since = Instant::now().checked_sub(Duration::from_millis(isolated_ms));
-            cluster
-                .rpc
-                .relay
-                .on_cut_off(since.unwrap_or_else(Instant::now));
+    /// No node can report dropped messages to a node that it does not reach, so that node must assume some.
+    fn disconnect_cut_off_subscribers(&self, rpc: &Rpc) {
+        let (outages, map) = (&self.health.outages, self.state_machine.group_map.borrow());
+        let is_connected = |group: &u16| {
+            map.members()
+                .any(|(id, member)| id == *group && rpc.transport.is_connected(member.id))
+        };
+        let mut silent = outages.unreachable_groups();
+        silent.retain(|group| !is_connected(group));
+        // Only once for each group: it may be down for long, and no other node would serve the subscribers better.
+        let earlier = outages.silent_groups.replace(silent.clone());
+        let age_ms = match silent.iter().any(|group| !earlier.contains(group)) {
+            true => GROUP_UNREACHABLE_REPORT_MS,
+            false if outages.duration_ms(Wait::Quorum) >= SUBSCRIBER_CUT_OFF_MS => {
+                SUBSCRIBER_CUT_OFF_MS
+            }
+            false => return,
+        };
+        if let Some(since) = Instant::now().checked_sub(Duration::from_millis(age_ms)) {
+            rpc.relay.on_cut_off(since);
         }
     }
 
     fn waits_for_log(&self, state: &GroupState, rpc: &Rpc) -> Vec<(Wait, u64)> {
+        let outages = &self.health.outages;
         let mut committed = state.committed_index.unwrap_or(0);
         let mut waits = Vec::new();
         if state.role != Role::Leader {
@@ -122,21 +143,18 @@ impl RaftCore {
             if last.term == state.term {
                 committed = committed.max(last.index);
             }
-        } else if state.last_index > state.committed_index {
-            waits.push((Wait::Step(Step::Commit), committed));
+        } else {
+            waits.extend(outages.wait_for_index(
+                Step::Commit,
+                committed,
+                state.last_index.unwrap_or(0),
+            ));
         }
-        // The wait is for one entry at a time, so a follower that advances but falls behind is overdue too.
-        let (apply, applied) = (Wait::Step(Step::Apply), state.applied_index.unwrap_or(0));
-        let awaited = self
-            .health
-            .outages
-            .number(apply)
-            .filter(|index| (applied + 1..=committed).contains(index));
-        waits.extend(
-            awaited
-                .or((committed > applied).then_some(committed))
-                .map(|index| (apply, index)),
-        );
+        waits.extend(outages.wait_for_index(
+            Step::Apply,
+            state.applied_index.unwrap_or(0),
+            committed,
+        ));
         waits
     }
 
@@ -222,6 +240,22 @@ mod tests {
                 outages.waits.borrow().get(&commit).copied(),
                 number.zip(since_ms)
             );
+        }
+    }
+
+    #[test]
+    fn a_step_waits_for_one_goal_at_a_time() {
+        let outages = Outages::default();
+        for (reached, goal, awaited) in [
+            (1, 9, Some(9)),
+            (5, 20, Some(9)),
+            (9, 20, Some(20)),
+            (9, 12, Some(12)),
+            (12, 12, None),
+        ] {
+            let wait = outages.wait_for_index(Step::Commit, reached, goal);
+            assert_eq!(wait.map(|(_, index)| index), awaited);
+            outages.update(Vec::from_iter(wait), 0);
         }
     }
 }

@@ -67,7 +67,7 @@ pub fn await_newest_version(cluster: &Cluster) {
     }
 }
 
-fn expect_disconnect(mut connection: Connection) {
+pub fn expect_disconnect(mut connection: Connection) {
     let error = connection.reply().unwrap_err();
     assert!(
         !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),

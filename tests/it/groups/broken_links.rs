@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::moves::{await_phase, start_move, two_groups};
 use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, await_reply, expect_exit, group_nodes, run_tool};
 use crate::cluster::broken_links::{
-    ACCESS_ARGS, await_newest_version, await_status, await_verdict, is_ready,
+    ACCESS_ARGS, await_newest_version, await_status, await_verdict, expect_disconnect, is_ready,
 };
 use crate::kit::{Cluster, LinkFaults, eventually, integer, ok, program};
 
@@ -78,7 +78,10 @@ fn groups_that_are_apart_stay_ready_and_advise_no_recovery() {
     let Some((cluster, [first, second])) = start(1) else {
         return;
     };
+    let mut subscriber = cluster.connect(second);
+    subscriber.run("SUBSCRIBE news");
     cluster.network().partition(first, second);
+    expect_disconnect(subscriber);
     await_status(&cluster, "no member answers");
     let status = run_tool(&cluster, program(), &["status", &cluster.address(0)]);
     assert!(
