@@ -182,6 +182,10 @@ impl RaftCore {
 
     /// The steps that keep this node from serving, each with the ms since its last progress.
     pub fn stalled_steps(&self) -> Vec<(Step, u64)> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::HideOutages) {
+            return Vec::new();
+        }
         let durations =
             Step::ALL.map(|step| (step, self.health.outages.duration_ms(Wait::Step(step))));
         let is_stalled = |(step, ms): &(Step, u64)| {
@@ -198,6 +202,10 @@ impl RaftCore {
 
     /// The values of `node_link_faultN` in `INFO node`.
     pub fn link_faults(&self) -> Vec<String> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::HideOutages) {
+            return Vec::new();
+        }
         let faults = self
             .cluster
             .iter()

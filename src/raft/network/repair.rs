@@ -51,10 +51,6 @@ impl Transport {
 
     /// The lasting faults, at most one for each peer, ordered by address.
     pub fn link_faults(&self) -> Vec<LinkFault> {
-        #[cfg(feature = "sim")]
-        if rt::sim::has_bug(rt::sim::Bug::HideLinkFaults) {
-            return Vec::new();
-        }
         let mut faults = BTreeMap::new();
         let is_lasting =
             |since: Instant| since.elapsed() >= Duration::from_millis(LINK_FAULT_REPORT_MS);

@@ -56,8 +56,8 @@ pub enum Bug {
     AcknowledgeBeforeAppend,
     /// A leader keeps sending heartbeats to a follower that its entries do not reach.
     HeartbeatsCountAsProgress,
-    /// A node reports no broken links.
-    HideLinkFaults,
+    /// A node reports neither broken links nor stalled steps.
+    HideOutages,
     /// Calls never pass through a relay.
     NoTunnels,
     /// Linearizable reads skip Raft's ReadIndex step.

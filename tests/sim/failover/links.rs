@@ -124,7 +124,7 @@ pub(super) async fn mute_follower(stage: &Stage) -> Result<(), String> {
         &stage.cluster,
         &stage.followers[0],
         &peers,
-        Breakage::CannotSendLargePackets,
+        Breakage::CannotConnect,
     )
     .await
 }
@@ -187,7 +187,7 @@ fn slow_links_cause_no_election() {
 fn checkers_detect_a_verdict_that_hides_a_broken_link() {
     expect(Scenario::MuteFollower, 1, |seen| seen.has_kept_leader);
     expect_bug_detected(
-        Bug::HideLinkFaults,
+        Bug::HideOutages,
         Scenario::MuteFollower,
         1,
         "the verdict is healthy",

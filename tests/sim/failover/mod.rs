@@ -71,7 +71,7 @@ enum Scenario {
     LeaderLinks(Breakage),
     /// The link between the leaders of two groups breaks, and is repaired later.
     LinkBetweenLeaders(Breakage),
-    /// A follower gets all entries, but cannot forward large commands.
+    /// A follower gets all entries, but cannot call any node.
     MuteFollower,
     /// The node that relays the calls between two leaders is suspended.
     FrozenRelay,
