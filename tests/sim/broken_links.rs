@@ -1,7 +1,8 @@
 //! Half-broken networks, and the two checks with which every seed ends.
 //!
 //! - Liveness: under a fault that stays, the nodes that it spares serve every group's keys within a bound.
-//! - The verdict: if a node serves nothing for 5 s, `quorate status` reports a fault of the network, on any node.
+//! - The verdict: if a node serves nothing for 5 s, `quorate status` reports a fault of the network, on the nodes
+//!   that the fault strikes and on one that it spares.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -240,7 +240,8 @@ impl Link {
     }
 
     /// Makes further requests take the current route. If this link is connected, returns the link that replaces it.
-    /// Pending requests still get their responses, and the successor sends nothing before the peer has them all.
+    /// The successor sends nothing until the peer has all pending requests, which then still get their responses. If
+    /// the old connection makes no progress, it is closed instead.
     pub(super) fn switch_route(self: &Rc<Self>) -> Option<Rc<Link>> {
         if !self.is_up() {
             if let LinkState::Down(until, _) = &mut *self.state.borrow_mut() {

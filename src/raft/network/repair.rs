@@ -4,7 +4,7 @@
 //! - Calls take a [tunnel](super::tunnel) through another node, and return to the direct path once it passes a probe.
 //! - Raft's requests take no tunnel. A node that cannot replicate to a peer sends it neither heartbeats nor vote
 //!   requests, so each of the two sees a partition.
-//! - A follower that hears its leader but cannot call it reports that on the leader's own connection.
+//! - A follower that receives heartbeats but cannot call its leader reports that on the leader's own connection.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -70,14 +70,14 @@ impl Transport {
         faults.into_values().collect()
     }
 
-    /// The followers that hear this node as their leader, but cannot call it directly.
+    /// The followers that receive this leader's heartbeats, but cannot call it directly.
     pub fn followers_unable_to_call(&self) -> Vec<u64> {
         let mut reports = self.0.local.call_failure_reports.borrow_mut();
         reports.retain(|_, at| at.elapsed() < Duration::from_millis(CALL_FAILURE_REPORT_VALID_MS));
         reports.keys().copied().collect()
     }
 
-    /// Checks that nothing speaks against replicating to `to`.
+    /// Checks that the link for log entries to `to` has no fault. If it has one, reconnects.
     ///
     /// # Errors
     /// The fault of the connection for log entries.
