@@ -143,6 +143,9 @@ pub const PEER_PROBE_BYTES: usize = 10 * 1024;
 /// and shorter than it takes a voter to fall out of sync.
 pub const WITNESS_PROBE_AFTER_MS: u64 = 200;
 
+/// How long a new leader's first entries wait for the previous leader. The witness is probed before that.
+pub const PREVIOUS_LEADER_ACK_MS: u64 = WITNESS_PROBE_AFTER_MS + 20;
+
 /// How many relays one check probes: all other nodes of two groups of three.
 pub const RELAYS_PROBED_MAX: usize = 4;
 

@@ -89,6 +89,7 @@ impl Group {
         }
         detector.last_append.set(Some((vote, now)));
         detector.is_unreachable.set(false);
+        (self.vote_state.in_sync).record_leader(vote.leader_id.node_id);
         if !detector.is_timer_running.replace(true) {
             drop(Glommio::spawn(self.clone().campaign_after_silence()));
         }

@@ -14,7 +14,8 @@
 //!
 //! The leader does not wait for an out-of-sync voter. A voter falls out of sync when it is unresponsive or has lacked
 //! an entry for [`VOTER_OUT_OF_SYNC_MS`], and is in sync again once it lacks only entries younger than
-//! [`VOTER_IN_SYNC_LAG_MS`].
+//! [`VOTER_IN_SYNC_LAG_MS`]. The previous leader may have been replaced for a broken link that passes heartbeats, so it
+//! also counts as unresponsive until it has acknowledged an append that followed a probe.
 //!
 //! This module is about liveness: whether some node *can* be elected. Safety follows from Raft's own rules, which need
 //! only log positions.
@@ -30,7 +31,7 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
-use crate::base::limits::{VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
+use crate::base::limits::{PREVIOUS_LEADER_ACK_MS, VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
 use crate::raft::types::{Node, TypeConfig, Vote};
@@ -66,6 +67,10 @@ struct InSyncState {
     tracks_responses: Cell<bool>,
     /// When each node last responded to any request.
     last_response_at: RefCell<BTreeMap<u64, CoreInstant>>,
+    /// The last node that this node has followed.
+    previous_leader: Cell<Option<u64>>,
+    /// The vote under which the previous leader was last probed.
+    probed_under: Cell<Option<Vote>>,
     lag_tracker: RefCell<LagTracker>,
     heartbeat_interval: Duration,
     lease: Duration,
@@ -80,6 +85,8 @@ impl InSyncVoters {
             spans_multiple_zones: Cell::new(true),
             tracks_responses: Cell::new(true),
             last_response_at: RefCell::default(),
+            previous_leader: Cell::new(None),
+            probed_under: Cell::new(None),
             lag_tracker: RefCell::new(LagTracker::new(0, CoreInstant::now())),
             heartbeat_interval,
             lease,
@@ -110,6 +117,18 @@ impl InSyncVoters {
     /// Whether the members span several zones, so that acks from the leader's zone may have to wait for another zone.
     pub(super) fn spans_multiple_zones(&self) -> bool {
         self.0.spans_multiple_zones.get()
+    }
+
+    /// Records that this node follows `node`.
+    pub(in crate::raft) fn record_leader(&self, node: u64) {
+        self.0.previous_leader.set(Some(node));
+    }
+
+    /// Whether `node` is the previous leader, and writes may have to wait for it. True once for each `vote`.
+    pub(super) fn start_probe(&self, node: u64, vote: Vote) -> bool {
+        self.0.tracks_responses.get()
+            && self.0.previous_leader.get() == Some(node)
+            && self.0.probed_under.replace(Some(vote)) != Some(vote)
     }
 
     /// Records a response from `node`.
@@ -230,12 +249,16 @@ impl InSyncState {
         let matched = metrics.replication.as_ref();
         let voter = |id: &u64| {
             let node = metrics.membership_config.get_node(id)?;
+            let matched_index = matched.and_then(|all| (*all.get(id)?).map(|at| at.index));
+            let fails_probe = self.previous_leader.get() == Some(*id)
+                && matched_index.is_none()
+                && instant - since > Duration::from_millis(PREVIOUS_LEADER_ACK_MS);
             Some(Voter {
                 id: *id,
                 zone: &node.zone,
                 is_witness: node.is_witness,
-                matched_index: matched.and_then(|all| (*all.get(id)?).map(|at| at.index)),
-                is_unresponsive: *id != metrics.id && is_silent(*id),
+                matched_index,
+                is_unresponsive: *id != metrics.id && (is_silent(*id) || fails_probe),
             })
         };
         let configs = metrics.membership_config.get_joint_config().iter();

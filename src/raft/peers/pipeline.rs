@@ -241,7 +241,12 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                 let timed_out = |_| Err(io::ErrorKind::TimedOut.into());
                 Box::pin(response.map(move |response| response.unwrap_or_else(timed_out)))
             }
-            _ => peers.append(&self.target, request),
+            _ => {
+                if self.peer_context.in_sync.start_probe(self.target.id, vote) {
+                    peers.queue_probe(&self.target);
+                }
+                peers.append(&self.target, request)
+            }
         };
         let last_log_id = last_log_id.or(prev_log_id);
         self.last_sent_id = Some(last_log_id);

@@ -19,7 +19,8 @@ fn within_s(seconds: u64) -> Instant {
 
 pub(super) async fn break_leader(stage: &Stage, breakage: Breakage) -> Result<(), String> {
     let others = || stage.followers.iter().chain(&stage.outsiders);
-    stage.load_with_pauses(others(), PAUSE_MS_MAX).await;
+    let data_nodes = others().filter(|one| !one.is_witness);
+    stage.load_with_pauses(data_nodes, PAUSE_MS_MAX).await;
     others().for_each(|one| breakage.apply(stage.leader.number, one.number));
     serves_by(&stage.leader, Instant::now() + Duration::from_millis(1)).await;
     sleep_random_ms(2000, 2100).await;

@@ -69,6 +69,8 @@ enum Scenario {
     ConsumerNodeKilled,
     /// All links of the leader break, and stay so.
     LeaderLinks(Breakage),
+    /// The same for large packets, with a witness in place of one follower.
+    LeaderLinksWithWitness,
     /// The link between the leaders of two groups breaks, and is repaired later.
     LinkBetweenLeaders(Breakage),
     /// A follower gets all entries, but cannot call any node.
@@ -113,6 +115,7 @@ impl Scenario {
         setup.cores = [Cores::One, Cores::Mixed][seed as usize % 2];
         // Odd seeds turn lease reads on at runtime.
         setup.uses_lease_reads = matches!(self, Scenario::FalseAlarm) && seed.is_multiple_of(2);
+        setup.has_witness = matches!(self, Scenario::LeaderLinksWithWitness);
         setup.checks_acks_against_disks = bug.is_none();
         on_new_thread(seed, move || {
             sim::run(seed, async move {
@@ -214,6 +217,9 @@ impl Scenario {
             Scenario::PopsAfterReturn => pops::delay_beyond_return(stage).await?,
             Scenario::ConsumerNodeKilled => pops::kill_consumer_node(stage).await?,
             Scenario::LeaderLinks(breakage) => links::break_leader(stage, breakage).await?,
+            Scenario::LeaderLinksWithWitness => {
+                links::break_leader(stage, Breakage::LargePackets).await?
+            }
             Scenario::LinkBetweenLeaders(breakage) => {
                 links::separate_leaders(stage, breakage).await?
             }
