@@ -50,6 +50,8 @@ pub mod ring;
 mod rlimits;
 #[cfg(not(feature = "sim"))]
 pub mod scratch;
+#[cfg(not(feature = "sim"))]
+mod send_window;
 pub mod signals;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -5,12 +5,13 @@
 //! [`Stream`]. Each stream allows one receive and one send at a time. An operation owns its buffer and returns it with
 //! the result.
 
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
@@ -18,12 +19,23 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
 use super::driver::{Action, Op};
 use super::ring::Ring;
+use super::send_window::SendWindow;
 use super::socket;
 use crate::base::limits::{DNS_LOOKUPS_MAX, PEER_LISTEN_BACKLOG};
 
 /// A TCP connection, shared by its clones. It is closed once all clones are dropped and all operations have completed.
 #[derive(Clone)]
-pub struct Stream(Rc<TcpStream>);
+pub struct Stream(Rc<StreamState>);
+
+struct StreamState {
+    socket: TcpStream,
+    window: RefCell<SendWindow>,
+    is_finishing_round: Cell<bool>,
+}
+
+/// Bounds of the interval at which a full send window is checked. The kernel does not signal acknowledgements.
+const WINDOW_POLL_MIN: Duration = Duration::from_micros(50);
+const WINDOW_POLL_MAX: Duration = Duration::from_millis(4);
 
 /// Shuts down a connection if an operation's future is dropped. The operation would otherwise hold the socket and its
 /// buffer until the peer sends, reads or closes.
@@ -38,6 +50,14 @@ impl Drop for ShutdownOnDrop<'_> {
 }
 
 impl Stream {
+    fn new(socket: TcpStream) -> Stream {
+        Stream(Rc::new(StreamState {
+            socket,
+            window: RefCell::default(),
+            is_finishing_round: Cell::new(false),
+        }))
+    }
+
     /// Runs an operation to completion. Dropping the future shuts down the connection.
     ///
     /// # Safety
@@ -49,7 +69,7 @@ impl Stream {
         resources: K,
     ) -> (io::Result<usize>, K) {
         let mut guard = ShutdownOnDrop(Some(self));
-        let fd = self.0.as_raw_fd();
+        let fd = self.0.socket.as_raw_fd();
         // SAFETY: the caller guarantees that `resources` keeps the operation's memory valid.
         let (result, returned) =
             unsafe { ring.run_op(Op { fd, action }, (resources, self.clone())) }.await;
@@ -64,12 +84,12 @@ impl Stream {
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         let ring = current_ring()?;
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-        let stream = Stream(Rc::new(socket.into()));
+        let stream = Stream::new(socket.into());
         let raw = Box::new(SockAddr::from(address));
         let action = Action::Connect(raw.as_ptr().cast(), raw.len());
         // SAFETY: the address is on the heap and kept until the operation ends.
         unsafe { stream.run_op(&ring, action, raw) }.await.0?;
-        stream.0.set_nodelay(true)?;
+        stream.0.socket.set_nodelay(true)?;
         Ok(stream)
     }
 
@@ -79,11 +99,11 @@ impl Stream {
     /// # Errors
     /// As setsockopt(2).
     pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
-        socket::set_timeout(&self.0, timeout)
+        socket::set_timeout(&self.0.socket, timeout)
     }
 
     pub fn progress(&self) -> socket::TcpProgress {
-        socket::progress(&*self.0)
+        socket::progress(&self.0.socket)
     }
 
     /// Receives into `buffer`, up to its length. 0 bytes means EOF. Dropping the future shuts down the connection.
@@ -103,7 +123,8 @@ impl Stream {
         unsafe { self.run_op(&ring, action, buffer) }.await
     }
 
-    /// Sends all of `bytes`. Dropping the future ends the connection; some of the bytes may have been sent by then.
+    /// Sends all of `bytes`, as fast as the [window](super::send_window) allows. Dropping the future ends the
+    /// connection; some of the bytes may have been sent by then.
     ///
     /// # Errors
     /// As send(2), or if this core has no ring. Part of the data may have been sent.
@@ -112,44 +133,92 @@ impl Stream {
             Ok(ring) => ring,
             Err(error) => return (Err(error), bytes),
         };
-        let (mut bytes, mut sent) = (bytes, 0);
+        let (mut bytes, mut sent, mut has_filled_window) = (bytes, 0, false);
         while sent < bytes.len() {
             let rest = &bytes[sent..];
-            let length = rest.len().min(i32::MAX as usize) as u32;
+            let mut room = self.0.window.borrow().room();
+            if room < rest.len() {
+                room = self.wait_for_room().await;
+                has_filled_window |= room < rest.len();
+            }
+            let length = rest.len().min(room).min(i32::MAX as usize) as u32;
             let action = Action::Send(rest.as_ptr(), length);
             // SAFETY: as in `receive`.
             let (result, returned) = unsafe { self.run_op(&ring, action, bytes) }.await;
             bytes = returned;
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), bytes),
-                Ok(count) => sent += count,
+                Ok(count) => {
+                    self.0.window.borrow_mut().on_sent(count);
+                    sent += count;
+                }
                 Err(error) => return (Err(error), bytes),
             }
         }
+        if has_filled_window {
+            self.finish_round();
+        }
         (Ok(()), bytes)
+    }
+
+    /// Waits until the send window has room, and returns it. Dropping the future shuts down the connection.
+    async fn wait_for_room(&self) -> usize {
+        let mut guard = ShutdownOnDrop(Some(self));
+        let is_open = self.poll_window(|window| window.room() > 0).await;
+        guard.0 = None;
+        match is_open {
+            true => self.0.window.borrow().room(),
+            // The send reports the failure.
+            false => usize::MAX,
+        }
+    }
+
+    /// Times the window's current round to its end, so that the next send of this size need not wait.
+    fn finish_round(&self) {
+        if !self.0.is_finishing_round.replace(true) {
+            let stream = self.clone();
+            super::spawn(async move {
+                stream.poll_window(|window| !window.is_in_round()).await;
+                stream.0.is_finishing_round.set(false);
+            });
+        }
+    }
+
+    /// Updates the send window until `is_done`. Returns false if the connection's state is unknown.
+    async fn poll_window(&self, is_done: fn(&SendWindow) -> bool) -> bool {
+        let started = Instant::now();
+        while let Some(state) = socket::send_state(&self.0.socket) {
+            let now = Instant::now();
+            self.0.window.borrow_mut().update(state, now);
+            if is_done(&self.0.window.borrow()) {
+                return true;
+            }
+            super::sleep(((now - started) / 4).clamp(WINDOW_POLL_MIN, WINDOW_POLL_MAX)).await;
+        }
+        false
     }
 
     /// Shuts down both directions, which completes the operations in flight.
     pub fn shutdown(&self) {
         // Fails only if the socket is already closed or not yet connected.
-        let _ = self.0.shutdown(std::net::Shutdown::Both);
+        let _ = self.0.socket.shutdown(std::net::Shutdown::Both);
     }
 
-    /// As [`Stream::shutdown`], but closing then discards the unsent data instead of retransmitting it.
+    /// As [`Stream::shutdown`], but discards the unsent data, and the other side sees an error instead of EOF.
     pub fn abort(&self) {
         // On failure the data is retransmitted until the connection's timeout.
-        let _ = SockRef::from(&*self.0).set_linger(Some(Duration::ZERO));
+        let _ = socket::disconnect(&self.0.socket);
         self.shutdown();
     }
 
     /// The other side's address.
     pub fn peer(&self) -> Option<SocketAddr> {
-        self.0.peer_addr().ok()
+        self.0.socket.peer_addr().ok()
     }
 
     /// Whether the other side is on this machine.
     pub fn is_local(&self) -> bool {
-        let (Ok(peer), Ok(local)) = (self.0.peer_addr(), self.0.local_addr()) else {
+        let (Ok(peer), Ok(local)) = (self.0.socket.peer_addr(), self.0.socket.local_addr()) else {
             return false;
         };
         peer.ip().is_loopback() || peer.ip() == local.ip()
@@ -161,7 +230,7 @@ impl Stream {
     /// If the stream has other clones, or as fcntl(2).
     pub fn detach(self) -> io::Result<TcpStream> {
         let shared = || io::Error::other("the connection is in use");
-        let stream = Rc::into_inner(self.0).ok_or_else(shared)?;
+        let stream = Rc::into_inner(self.0).ok_or_else(shared)?.socket;
         stream.set_nonblocking(true)?;
         Ok(stream)
     }
@@ -211,8 +280,8 @@ impl Listener {
         let (accepted, _listener) = unsafe { current_ring()?.run_op(op, self.clone()) }.await;
         let fd = accepted? as i32;
         // SAFETY: the descriptor is new and has no other owner.
-        let stream = Stream(Rc::new(unsafe { TcpStream::from_raw_fd(fd) }));
-        stream.0.set_nodelay(true)?;
+        let stream = Stream::new(unsafe { TcpStream::from_raw_fd(fd) });
+        stream.0.socket.set_nodelay(true)?;
         Ok(stream)
     }
 

@@ -227,16 +227,22 @@ pub enum TcpProgress {
     Quiet,
 }
 
-/// Reads `TCP_INFO`. A socket without it counts as quiet.
-pub fn progress(socket: &impl AsRawFd) -> TcpProgress {
+fn tcp_info(socket: &impl AsRawFd) -> Option<libc::tcp_info> {
     // SAFETY: all zeros is a valid `libc::tcp_info`.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut length = size_of_val(&info) as libc::socklen_t;
     let (fd, out) = (socket.as_raw_fd(), (&raw mut info).cast());
     // SAFETY: the kernel writes at most `length` bytes to `info`.
-    if unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, out, &mut length) } != 0 {
+    let result =
+        unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, out, &mut length) };
+    (result == 0).then_some(info)
+}
+
+/// Reads `TCP_INFO`. A socket without it counts as quiet.
+pub fn progress(socket: &impl AsRawFd) -> TcpProgress {
+    let Some(info) = tcp_info(socket) else {
         return TcpProgress::Quiet;
-    }
+    };
     // The time in which a retransmission is acknowledged if it arrives, with a delayed ACK.
     let ack_ms = 2 * info.tcpi_rtt / 1000 + 40;
     let is_recent = |ms: u32| u64::from(ms) < PEER_TIMEOUT_CHECK_MS;
@@ -248,6 +254,49 @@ pub fn progress(socket: &impl AsRawFd) -> TcpProgress {
         }
         _ if is_recent(info.tcpi_last_data_recv) => TcpProgress::Transferring,
         _ => TcpProgress::Quiet,
+    }
+}
+
+/// What the kernel reports of a connection's sending side.
+#[derive(Debug, Clone, Copy)]
+pub struct SendState {
+    /// Includes the unsent bytes.
+    pub unacknowledged_bytes: u64,
+    pub unsent_bytes: u64,
+    pub segment_bytes: u64,
+    pub round_trip_min: Duration,
+}
+
+/// `None` if the connection is closing, or the kernel does not report its state.
+pub fn send_state(socket: &impl AsRawFd) -> Option<SendState> {
+    const ESTABLISHED: u8 = 1;
+    let info = tcp_info(socket).filter(|info| info.tcpi_state == ESTABLISHED)?;
+    let mut queued: libc::c_int = 0;
+    // SAFETY: this request writes one `c_int`.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) };
+    (result == 0).then(|| SendState {
+        unacknowledged_bytes: queued as u64,
+        unsent_bytes: info.tcpi_notsent_bytes.into(),
+        segment_bytes: info.tcpi_snd_mss.into(),
+        // The minimum is all ones before the first sample.
+        round_trip_min: Duration::from_micros(info.tcpi_min_rtt.min(info.tcpi_rtt).into()),
+    })
+}
+
+/// Ends a connection with a reset instead of a FIN, and discards its unsent data.
+///
+/// # Errors
+/// As connect(2).
+pub fn disconnect(socket: &impl AsRawFd) -> io::Result<()> {
+    let address = libc::sockaddr {
+        sa_family: libc::AF_UNSPEC as libc::sa_family_t,
+        sa_data: [0; 14],
+    };
+    let length = size_of_val(&address) as libc::socklen_t;
+    // SAFETY: the kernel reads at most `length` bytes of `address`.
+    match unsafe { libc::connect(socket.as_raw_fd(), &raw const address, length) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 

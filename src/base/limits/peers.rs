@@ -59,6 +59,18 @@ const _: () = assert!(PEER_APPEND_BYTES_IN_FLIGHT <= PEER_CONCURRENT_REQUEST_BYT
 /// The window of unacknowledged checkpoint bytes: enough to fill a 10 Gbit/s link with a 3 ms round trip.
 pub const PEER_CHECKPOINT_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
+/// The latency up to which a peer connection fills a link's queue. Two heartbeats in a row must fit into the default
+/// lease. The target rises to the maximum after this many rounds in which a smaller window has not met it.
+pub const PEER_LATENCY_MS_TARGET: u64 = 100;
+pub const PEER_LATENCY_MS_MAX: u64 = 200;
+pub const PEER_LATE_ROUNDS_MAX: u32 = 10;
+
+/// The initial send window of a peer connection: about TCP's initial congestion window.
+pub const PEER_SEND_WINDOW_BYTES_FIRST: u64 = 16 * 1024;
+
+/// A send window that has been mostly unused for this long returns to its initial size.
+pub const PEER_SEND_WINDOW_VALID_MS: u64 = 5000;
+
 /// How long a partly received checkpoint is retained, so that its sender can resume.
 pub const PEER_CHECKPOINT_RESUME_MS: u64 = 10 * 60 * 1000;
 

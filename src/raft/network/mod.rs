@@ -8,8 +8,9 @@
 //!
 //! A node listens on one port. It opens up to six connections to each peer, one per [connection
 //! class](connection_class::ConnectionClass) (kind of traffic), so that votes and heartbeats never wait for bulk
-//! traffic. A leader may open one more, on which a separate thread sends heartbeats while the event loop that runs Raft
-//! is busy ([`repeater`]). The connecting side sends requests, and the other side responds.
+//! traffic. Each connection's send window keeps the queue of a slow link short (`rt/send_window.rs`). A leader may open
+//! one more connection, on which a separate thread sends heartbeats while the event loop that runs Raft is busy
+//! ([`repeater`]). The connecting side sends requests, and the other side responds.
 //!
 //! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
 //! secret or certificates, connections from other machines are rejected ([`admission`]). Traffic is encrypted by TLS,

@@ -92,6 +92,8 @@ pub struct LinkFaults {
     pub drops_large_packets: bool,
     /// The bandwidth in bytes per second. Packets queue for up to [`QUEUE_DELAY_MAX`], and are dropped beyond that.
     pub bytes_per_s: Option<u64>,
+    /// Packets queue for any time instead.
+    pub has_unbounded_queue: bool,
     /// Packets dropped per thousand.
     pub packet_loss_permille: u64,
     pub delay: Duration,
@@ -100,11 +102,12 @@ pub struct LinkFaults {
 }
 
 /// State shared with the switch thread: the faults of each link, indexed by source and then destination node, the
-/// packet sniffer, and the delivered bytes of each source.
+/// packet sniffer, the delivered bytes of each source, and the longest time that a packet has queued.
 struct SharedSwitchState(
     Mutex<Vec<Vec<LinkFaults>>>,
     Mutex<Sniffer>,
     Mutex<Vec<usize>>,
+    Mutex<Duration>,
 );
 
 /// A text to search for in packets, and the number of packets that contained it.
@@ -137,6 +140,7 @@ impl Network {
             Mutex::new(vec![vec![LinkFaults::default(); count]; count]),
             Mutex::default(),
             Mutex::new(vec![0; count]),
+            Mutex::default(),
         ));
         let stopping = Arc::new(AtomicBool::new(false));
         let switch = Switch {
@@ -170,6 +174,11 @@ impl Network {
 
     pub fn sniffed_packet_count(&self) -> usize {
         self.links.1.lock().unwrap().matches
+    }
+
+    /// The longest time that a packet has waited for a link's bandwidth.
+    pub fn longest_queue_delay(&self) -> Duration {
+        *self.links.3.lock().unwrap()
     }
 
     /// The bytes of all packets from `node` that were not dropped.
@@ -335,12 +344,14 @@ impl Switch {
         if let Some(bytes_per_s) = faults.bytes_per_s {
             let now = Instant::now();
             let busy_until = self.busy_until.entry((from, to)).or_insert(now);
-            if *busy_until > now + QUEUE_DELAY_MAX {
+            if *busy_until > now + QUEUE_DELAY_MAX && !faults.has_unbounded_queue {
                 return;
             }
             *busy_until = now.max(*busy_until)
                 + Duration::from_secs_f64(packet.len() as f64 / bytes_per_s as f64);
             delay += *busy_until - now;
+            let mut longest = self.links.3.lock().unwrap();
+            *longest = longest.max(*busy_until - now);
         }
         self.links.2.lock().unwrap()[from] += packet.len();
         if delay.is_zero() {
