@@ -88,7 +88,7 @@ pub const PEER_ADDRESSES_MAX: usize = 256;
 /// dropped retries only after a second.
 pub const PEER_LISTEN_BACKLOG: i32 = 4096;
 
-/// How often a node checks that it is connected to all other voters, so that an election need not wait for connections.
+/// How often a node checks that it is connected to all other nodes, so that an election need not wait for connections.
 /// The interval is far shorter than the time between two node failures.
 pub const PEER_PRECONNECT_MS: u64 = 1000;
 
@@ -178,6 +178,13 @@ pub const ENTRY_OVERDUE_MS: u64 = 1000;
 
 /// A node disconnects a subscriber that it has had for this long without a quorum, since it may be missing messages.
 pub const SUBSCRIBER_CUT_OFF_MS: u64 = 5000;
+
+/// A node counts as cut off if its connection for calls has been broken for this long: the time in which it notices
+/// that too, fails to reconnect, and finds a relay.
+pub const CALLER_LOST_MS: u64 = 4000;
+
+/// All connections of a process that exits end within this time.
+pub const PEER_EXIT_MS: u64 = 500;
 
 const _: () = assert!(PEER_TIMEOUT_CHECK_MS * 2 < PEER_VOTE_TIMEOUT_MS);
 

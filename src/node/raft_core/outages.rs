@@ -32,8 +32,6 @@ enum Wait {
 pub struct Outages {
     /// For each wait in progress: a number that changes with any progress, and since when it has been the same.
     waits: RefCell<BTreeMap<Wait, (u64, u64)>>,
-    /// The unreachable groups from which no node is connected either.
-    silent_groups: RefCell<Vec<u16>>,
 }
 
 impl Outages {
@@ -112,21 +110,20 @@ impl RaftCore {
 
     /// No node can report dropped messages to a node that it does not reach, so that node must assume some.
     fn disconnect_cut_off_subscribers(&self, rpc: &Rpc) {
-        let (outages, map) = (&self.health.outages, self.state_machine.group_map.borrow());
-        let is_connected = |group: &u16| {
-            map.members()
-                .any(|(id, member)| id == *group && rpc.transport.is_connected(member.id))
-        };
-        let mut silent = outages.unreachable_groups();
-        silent.retain(|group| !is_connected(group));
-        // Only once for each group: it may be down for long, and no other node would serve the subscribers better.
-        let earlier = outages.silent_groups.replace(silent.clone());
-        let age_ms = match silent.iter().any(|group| !earlier.contains(group)) {
-            true => GROUP_UNREACHABLE_REPORT_MS,
-            false if outages.duration_ms(Wait::Quorum) >= SUBSCRIBER_CUT_OFF_MS => {
+        let lost = rpc.transport.take_lost_callers();
+        for node in &lost {
+            let node = node.client();
+            tracing::warn!(
+                "{node} is cut off from this node or has lost power: disconnecting any subscribers"
+            );
+        }
+        // Only once for each node: it may be down for long, and no other node would serve the subscribers better.
+        let age_ms = match lost.is_empty() {
+            false => 0,
+            true if self.health.outages.duration_ms(Wait::Quorum) >= SUBSCRIBER_CUT_OFF_MS => {
                 SUBSCRIBER_CUT_OFF_MS
             }
-            false => return,
+            true => return,
         };
         if let Some(since) = Instant::now().checked_sub(Duration::from_millis(age_ms)) {
             rpc.relay.on_cut_off(since);

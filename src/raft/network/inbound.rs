@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
@@ -201,11 +202,28 @@ async fn serve(
         in_flight_bytes: Cell::new(0),
         capacity_waker: RefCell::new(None),
     });
+    let carries_calls = hello.class == ConnectionClass::NodeRpc;
+    if carries_calls {
+        shared.callers.borrow_mut().on_connected(hello.from);
+    }
     let written = std::pin::pin!(session.outbox.write_to(channel, &shared.local.counters));
     let read = std::pin::pin!(session.read_requests(reader));
-    if let Either::Right((error, _)) = select(written, read).await
-        && let ReadError::Protocol(violation) = error
-    {
+    // A failed read comes first, because only the first operation after a failure learns its cause.
+    let error = match select(read, written).await {
+        Either::Left((error, _)) => Some(error),
+        Either::Right((written, _)) => written.err().map(ReadError::Io),
+    };
+    if let Some(ReadError::Io(error)) = &error {
+        let mut callers = shared.callers.borrow_mut();
+        match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe => {
+                callers.on_closed(hello.from, Instant::now());
+            }
+            _ if carries_calls => callers.on_broken(hello.from, Instant::now()),
+            _ => {}
+        }
+    }
+    if let Some(ReadError::Protocol(violation)) = error {
         shared
             .local
             .counters

@@ -39,6 +39,7 @@
 
 mod admission;
 mod architecture;
+mod callers;
 mod channel;
 mod checkpoint_progress;
 mod checkpoint_receiver;

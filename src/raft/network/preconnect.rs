@@ -1,8 +1,11 @@
-//! Opens connections to the other voters before they are needed.
+//! Opens connections to other nodes before they are needed.
 //!
 //! When a leader dies, the other voters must elect a new one and resume replication immediately. Connecting only then
 //! would take time, and would compete for the limited number of concurrent handshakes with anyone else who connects to
 //! the peer port.
+//!
+//! The connection for calls goes to every node of every group, which notices by it when this node is cut off
+//! ([`callers`](super::callers)).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,34 +17,21 @@ use crate::base::address::NodeAddress;
 use crate::base::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
-/// The connection classes (kinds of traffic, each with its own TCP connection) that a failover needs.
-const FAILOVER_CONNECTION_CLASSES: [ConnectionClass; 3] = [
-    ConnectionClass::Votes,
-    ConnectionClass::Entries,
-    ConnectionClass::NodeRpc,
-];
-
-/// Keeps connections to the other voters open until the transport stops.
+/// Keeps connections to the other nodes open until the transport stops.
 pub(super) async fn keep_connected(shared: Rc<TransportState>) {
     while !shared.is_stopping() {
+        let preconnect = |target| shared.link(target).preconnect(CoreInstant::now());
         for (id, address) in voter_peers(&shared) {
             let Ok(address) = address.parse::<NodeAddress>() else {
                 continue;
             };
-            for class in FAILOVER_CONNECTION_CLASSES {
-                // Non-Raft RPCs address a peer without its node id, so their connection is keyed with id 0.
-                let id = if class == ConnectionClass::NodeRpc {
-                    0
-                } else {
-                    id
-                };
-                let target = LinkTarget {
-                    id,
-                    address: address.clone(),
-                    class,
-                };
-                shared.link(target).preconnect(CoreInstant::now());
+            for class in [ConnectionClass::Votes, ConnectionClass::Entries] {
+                let address = address.clone();
+                preconnect(LinkTarget { id, address, class });
             }
+        }
+        for address in shared.other_nodes().keys() {
+            preconnect(LinkTarget::for_calls(address, ConnectionClass::NodeRpc));
         }
         rt::sleep(Duration::from_millis(PEER_PRECONNECT_MS)).await;
     }

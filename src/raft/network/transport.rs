@@ -34,6 +34,7 @@ use crate::storage::log::Log;
 
 use super::admission::{HandshakeLimiter, PeerAuth, PeerAuthSettings, SECRET_HINT};
 use super::architecture::Architecture;
+use super::callers::Callers;
 use super::checkpoint_receiver::CheckpointReceiver;
 use super::connection::Outbox;
 use super::connection_class::{ConnectionClass, RequestKind};
@@ -92,6 +93,7 @@ pub(super) struct TransportState {
     pub last_call_received_at: RefCell<HashMap<u64, Instant>>,
     /// Connections from peers, by connection id.
     pub inbound: RefCell<HashMap<u64, InboundConnection>>,
+    pub callers: RefCell<Callers>,
     pub next_connection_id: Cell<u64>,
     /// The number of inbound connections that this node has rejected. Rate-limits the warning.
     pub rejected_connections: Cell<u64>,
@@ -195,6 +197,7 @@ impl Transport {
             call_handler_without_group: RefCell::default(),
             last_call_received_at: RefCell::default(),
             inbound: RefCell::default(),
+            callers: RefCell::default(),
             next_connection_id: Cell::new(0),
             rejected_connections: Cell::new(0),
             fences: RefCell::default(),

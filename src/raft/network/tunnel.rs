@@ -6,10 +6,11 @@
 //!
 //! A relay connects only to nodes of its cluster, and only directly. It holds one buffer for each direction.
 
+use std::io;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures::future::select;
+use futures::future::{Either, select};
 
 use super::channel::Channel;
 use super::connection::Reader;
@@ -58,8 +59,11 @@ pub(super) async fn serve(shared: &TransportState, channel: &Channel, mut reader
         pin!(copy(caller, &destination)),
         pin!(copy(&destination, caller)),
     );
-    select(select(requests, responses), stalled).await;
-    destination.shutdown();
+    match select(select(requests, responses), stalled).await {
+        Either::Left((Either::Left((Ok(()), _)), _)) => destination.shutdown(),
+        // The destination would take EOF for the caller's exit; see `callers.rs`.
+        _ => destination.abort(),
+    }
 }
 
 async fn connect_to_node(shared: &TransportState, requested: &[u8]) -> Result<Stream, String> {
@@ -84,16 +88,17 @@ async fn connect_to_node(shared: &TransportState, requested: &[u8]) -> Result<St
     Ok(stream)
 }
 
-async fn copy(from: &Stream, to: &Stream) {
+/// Copies until `from` reaches EOF.
+async fn copy(from: &Stream, to: &Stream) -> io::Result<()> {
     let mut buffer = vec![0; TUNNEL_BUFFER_BYTES];
     loop {
-        let (Ok(count @ 1..), mut received) = from.receive(buffer).await else {
-            return;
-        };
-        received.truncate(count);
-        let (Ok(()), sent) = to.send(received).await else {
-            return;
-        };
+        let (count, mut received) = from.receive(buffer).await;
+        received.truncate(count?);
+        if received.is_empty() {
+            return Ok(());
+        }
+        let (result, sent) = to.send(received).await;
+        result?;
         buffer = sent;
         buffer.resize(TUNNEL_BUFFER_BYTES, 0);
     }

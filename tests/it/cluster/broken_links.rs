@@ -13,6 +13,14 @@ use crate::kit::{
 /// For `/readyz`, and for tools that connect from another node.
 pub const ACCESS_ARGS: [&str; 4] = ["--http-port", "8379", "--protected-mode", "no"];
 
+/// Longer timeouts than the defaults, in the same proportion, so that a busy machine causes no election.
+const LONG_TIMEOUT_ARGS: [&str; 4] = [
+    "--cluster-heartbeat-ms",
+    "150",
+    "--cluster-election-ms",
+    "900",
+];
+
 /// Needs two full-size packets.
 pub fn large_value() -> String {
     "x".repeat(3000)
@@ -225,13 +233,7 @@ fn a_cluster_that_commits_nothing_is_unavailable_until_its_links_are_repaired() 
 
 #[test]
 fn a_round_trip_above_the_heartbeat_interval_keeps_the_quorum() {
-    // Longer timeouts than the defaults, in the same proportion, so that a busy machine causes no election.
-    let Some((cluster, [leader, follower, _])) = start(&[
-        "--cluster-heartbeat-ms",
-        "150",
-        "--cluster-election-ms",
-        "900",
-    ]) else {
+    let Some((cluster, [leader, follower, _])) = start(&LONG_TIMEOUT_ARGS) else {
         return;
     };
     let term = cluster.raft_number(leader, "raft_term");
@@ -242,4 +244,72 @@ fn a_round_trip_above_the_heartbeat_interval_keeps_the_quorum() {
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(cluster.connect(follower).run("SET key value"), ok());
     assert_eq!(cluster.raft_number(follower, "raft_term"), term);
+}
+
+#[test]
+fn a_large_value_on_a_slow_link_with_a_long_queue_causes_no_election() {
+    const VALUE_BYTES: usize = 2_000_000;
+    let Some((cluster, [leader, follower, _])) = start(&LONG_TIMEOUT_ARGS) else {
+        return;
+    };
+    let term = cluster.raft_number(leader, "raft_term");
+    cluster.network().set_all_links(LinkFaults {
+        bytes_per_s: Some(250_000),
+        has_unbounded_queue: true,
+        ..LinkFaults::default()
+    });
+    // The reply may be a timeout.
+    cluster.try_run(leader, &format!("SET key {}", "x".repeat(VALUE_BYTES)));
+    eventually("the value is committed", || {
+        assert_eq!(cluster.raft_number(follower, "raft_term"), term);
+        cluster.try_run(follower, "STRLEN key") == Some(integer(VALUE_BYTES as i64))
+    });
+    assert_eq!(cluster.raft_number(follower, "raft_term"), term);
+    let queue_delay = cluster.network().longest_queue_delay();
+    assert!(queue_delay < Duration::from_millis(600), "{queue_delay:?}");
+}
+
+#[test]
+fn an_isolated_publisher_disconnects_the_subscribers_of_other_nodes() {
+    for is_relayed_first in [false, true] {
+        let Some((cluster, [_, one, other])) = start(&[]) else {
+            return;
+        };
+        if is_relayed_first {
+            cluster.network().partition(one, other);
+            let link = format!(
+                "from {} to {}",
+                cluster.address(other),
+                cluster.address(one)
+            );
+            await_status(&cluster, &link);
+        }
+        let [mut subscriber, mut publisher] = [one, other].map(|node| cluster.connect(node));
+        subscriber.run("SUBSCRIBE news");
+        publisher.run("PUBLISH news first");
+        assert_eq!(
+            format_reply(&subscriber.reply().unwrap()),
+            "[message news first]"
+        );
+        cluster.network().isolate(other);
+        assert_eq!(publisher.run("PUBLISH news second"), integer(0));
+        expect_disconnect(subscriber);
+    }
+}
+
+#[test]
+fn the_exit_of_a_node_disconnects_no_subscriber() {
+    let Some((mut cluster, [leader, one, other])) = start(&[]) else {
+        return;
+    };
+    let mut subscriber = cluster.connect(one);
+    subscriber.run("SUBSCRIBE news");
+    cluster.kill(other);
+    // Longer than it takes to notice an isolated node.
+    std::thread::sleep(Duration::from_secs(8));
+    cluster.connect(leader).run("PUBLISH news text");
+    assert_eq!(
+        format_reply(&subscriber.reply().unwrap()),
+        "[message news text]"
+    );
 }

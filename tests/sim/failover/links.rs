@@ -119,6 +119,27 @@ pub(super) async fn interrupt_subscriber(stage: &Stage) -> Result<(), String> {
         .ok_or("the subscriber was disconnected".into())
 }
 
+pub(super) async fn isolate_publisher(stage: &Stage) -> Result<(), String> {
+    let (publisher, mut subscribers) = (&stage.followers[0], Vec::new());
+    let others = [&stage.leader, &stage.followers[1]]
+        .into_iter()
+        .chain(&stage.outsiders);
+    for node in others.clone() {
+        let subscriber = node.connect().ok_or("the node is down")?;
+        subscriber
+            .send_and_await_last_reply(&["SUBSCRIBE news".into()], Duration::from_secs(3))
+            .await?;
+        subscribers.push(subscriber);
+    }
+    isolate(&stage.cluster, publisher.number);
+    others.for_each(|one| sim::net::reset_connections_between(one.number, publisher.number));
+    sleep_random_ms(4500, 4600).await;
+    match subscribers.iter().filter(|one| one.is_open()).count() {
+        0 => Ok(()),
+        count => Err(format!("{count} subscribers are still connected")),
+    }
+}
+
 pub(super) async fn mute_follower(stage: &Stage) -> Result<(), String> {
     let peers = [stage.leader.number, stage.followers[1].number];
     check_fault(
@@ -162,6 +183,18 @@ fn leader_that_cannot_work_is_replaced_within_two_seconds() {
         1,
         "was not replaced",
     );
+}
+
+#[test]
+fn leader_with_a_witness_is_replaced_within_two_seconds() {
+    expect(Scenario::LeaderLinksWithWitness, 1, |seen| {
+        seen.errors == 0 && seen.longest_wait_ms < 2000
+    });
+}
+
+#[test]
+fn isolated_publisher_disconnects_the_subscribers_of_all_groups() {
+    expect(Scenario::IsolatedPublisher, 2, |seen| seen.has_kept_leader);
 }
 
 #[test]

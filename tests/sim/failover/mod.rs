@@ -79,6 +79,8 @@ enum Scenario {
     FrozenRelay,
     /// A subscriber's node is cut off for a second.
     ShortInterruption,
+    /// A publisher's node is cut off, and its connections are reset.
+    IsolatedPublisher,
     /// All links are slow, and carry large values.
     Distance,
 }
@@ -226,6 +228,7 @@ impl Scenario {
             Scenario::MuteFollower => links::mute_follower(stage).await?,
             Scenario::FrozenRelay => links::freeze_relay(stage).await?,
             Scenario::ShortInterruption => links::interrupt_subscriber(stage).await?,
+            Scenario::IsolatedPublisher => links::isolate_publisher(stage).await?,
             Scenario::Distance => links::slow_down(stage).await?,
             Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
         }
