@@ -179,6 +179,7 @@ impl Stream {
             let stream = self.clone();
             super::spawn(async move {
                 stream.poll_window(|window| !window.is_in_round()).await;
+                stream.0.window.borrow_mut().withdraw_room();
                 stream.0.is_finishing_round.set(false);
             });
         }

@@ -71,6 +71,12 @@ impl SendWindow {
         { self.estimate.as_ref() }.is_some_and(|estimate| estimate.round.end_bytes.is_some())
     }
 
+    /// Makes the next send update the window first. A round is timed from the last update, so an idle time after that
+    /// would count as latency.
+    pub fn withdraw_room(&mut self) {
+        self.allowed_bytes = self.sent_bytes;
+    }
+
     /// Leaves only a little room for later sends, because the window may be outdated by then.
     pub fn on_sent(&mut self, bytes: usize) {
         self.sent_bytes += bytes as u64;
