@@ -17,7 +17,7 @@ use crate::base::slot_set::SlotSet;
 use crate::catalog::AttemptId;
 use crate::command::move_step::{MoveStep, next, words};
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
-use crate::command::mutation;
+use crate::command::{CACHE_SCRIPT_ID, mutation};
 use crate::net::resp;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
@@ -126,6 +126,11 @@ impl Request {
         self.arguments.iter().map(Vec::as_slice).collect()
     }
 
+    /// Whether it carries keys or a script for a move, and so may have any size.
+    fn is_bulk(&self) -> bool {
+        matches!(self.id, TAKE_ID | CACHE_SCRIPT_ID)
+    }
+
     pub fn bytes(&self) -> usize {
         self.arguments.iter().map(Vec::len).sum()
     }
@@ -145,7 +150,7 @@ impl LeaderCalls {
         })
     }
 
-    /// Sends `request` to the leader of `group` at once. The pieces of a move have their own connection. They run in the
+    /// Sends `request` to the leader of `group` at once. Bulk requests have their own connection. They run in the
     /// order in which they are sent to one leader, and so do the other requests.
     pub fn send_to_leader(
         self: &Rc<Self>,
@@ -168,13 +173,13 @@ impl LeaderCalls {
                 &request.arguments(),
             );
         };
-        let call = match request.id {
-            TAKE_ID => self
+        let call = match request.is_bulk() {
+            true => self
                 .node
                 .rpc()
                 .transport
                 .call_on_move_connection(&address, encode),
-            _ => self.node.call_node_with_encoder(&address, encode),
+            false => self.node.call_node_with_encoder(&address, encode),
         };
         Box::pin(async move {
             match calls.decode_move_response(call.await) {
@@ -211,6 +216,11 @@ impl LeaderCalls {
         let leader = self.node.leader_of(group).map(|(id, _)| id);
         let deadline = Deadline::in_ms(request.timeout_ms);
         let mut response = self.send_to_leader(group, request);
+        let no_response = || temporary(format!("group {group} does not respond"));
+        if request.is_bulk() {
+            let reply = self.node.await_transfer(group, response).await;
+            return reply.unwrap_or_else(no_response);
+        }
         loop {
             if let Some(reply) = net::with_timeout(5 * RETRY_INTERVAL, &mut response).await {
                 return reply;
@@ -219,7 +229,7 @@ impl LeaderCalls {
                 || self.node.has_stopped()
                 || self.node.leader_of(group).map(|(id, _)| id) != leader
             {
-                return temporary(format!("group {group} does not respond"));
+                return no_response();
             }
         }
     }

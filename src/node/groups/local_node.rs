@@ -166,6 +166,24 @@ impl LocalNode {
         None
     }
 
+    /// Awaits the `response` to a call that was just sent to the leader of `group`, and may take long on a slow link.
+    /// Returns `None` once the group has another leader, or this node stops. Only the connection has a timeout, for lack
+    /// of progress.
+    pub async fn await_transfer<T>(
+        &self,
+        group: u16,
+        response: impl Future<Output = T>,
+    ) -> Option<T> {
+        let leader = || self.leader_of(group).map(|(id, _)| id);
+        let (sent_to, mut response) = (leader(), pin!(response));
+        while !self.has_stopped() && [None, sent_to].contains(&leader()) {
+            if let Some(response) = net::with_timeout(STOP_POLL_INTERVAL, &mut response).await {
+                return Some(response);
+            }
+        }
+        None
+    }
+
     /// Runs the internal command `id` in this node's Raft group, and returns its reply.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
-use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
+use crate::base::limits::SHARED_CATALOG_WAIT_MS;
 use crate::base::payload::Payload;
 use crate::catalog::{CatalogChange, Feature};
 use crate::command::group_split;
@@ -168,9 +168,7 @@ impl CatalogMirror {
         let mut request = self.node.request_header(PeerCall::CatalogDifference);
         request.put_slice(&catalog.shared_row_hashes().to_bytes());
         let call = self.node.call_node(&self.node.leader_of(0)?.1, request);
-        let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
-            .await?
-            .ok()?;
+        let response = self.node.await_transfer(0, call).await?.ok()?;
         let difference = rpc::parse_ok(&response)?;
         // A change that this build cannot apply must not reach the log.
         let (change, base) = (

@@ -13,8 +13,7 @@ use futures::future::{LocalBoxFuture, join_all, ready};
 
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, GOSSIP_INTERVAL_MS, RECOVERY_GROUP_DISCOVERY_MS_MAX,
-    RECOVERY_GROUP_DISCOVERY_MS_MIN,
+    GOSSIP_INTERVAL_MS, RECOVERY_GROUP_DISCOVERY_MS_MAX, RECOVERY_GROUP_DISCOVERY_MS_MIN,
 };
 use crate::catalog::CatalogChange;
 use crate::node::cluster::group_map::GroupMap;
@@ -165,9 +164,7 @@ impl ClusterSurvey {
             &leader.address,
             request_header(PeerCall::SharedCatalog, self.cluster_id?).freeze(),
         );
-        let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
-            .await?
-            .ok()?;
+        let response = call.await.ok()?;
         let copy = response.slice_ref(rpc::parse_ok(&response)?);
         CatalogChange::from_bytes(&copy).is_ok().then_some(copy)
     }

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::moves::{await_phase, start_move, two_groups};
+use super::moves::{await_phase, move_slots, start_move, two_groups};
 use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, await_reply, expect_exit, group_nodes, run_tool};
 use crate::cluster::broken_links::{
     ACCESS_ARGS, await_newest_version, await_status, await_verdict, expect_disconnect, is_ready,
 };
-use crate::kit::{Cluster, LinkFaults, eventually, integer, ok, program};
+use crate::kit::{Cluster, LinkFaults, eventually, format_reply, integer, ok, program};
 
 /// Two groups of `size` nodes, and their leaders.
 fn start(size: usize) -> Option<(Cluster, [usize; 2])> {
@@ -37,6 +37,27 @@ fn fill_low_slot(cluster: &Cluster, node: usize, count: usize, bytes: usize) {
             ok()
         );
     }
+}
+
+fn throttle(cluster: &Cluster, bytes_per_s: u64) {
+    cluster.network().set_all_links(LinkFaults {
+        bytes_per_s: Some(bytes_per_s),
+        ..LinkFaults::default()
+    });
+}
+
+/// Runs `transfer` with a text that takes six seconds to reach the second group. The text must be sent only once.
+fn expect_one_slow_transfer(transfer: impl FnOnce(&Cluster, [usize; 2], &str)) {
+    const BYTES: usize = 1_500_000;
+    let Some((cluster, leaders)) = start(1) else {
+        return;
+    };
+    throttle(&cluster, BYTES as u64 / 6);
+    let before = cluster.network().delivered_bytes(leaders[0]);
+    transfer(&cluster, leaders, &"x".repeat(BYTES));
+    await_reply(&cluster, leaders[1], &format!("SET {LOW_SLOT_TAG} 1"), "OK");
+    let sent = cluster.network().delivered_bytes(leaders[0]) - before;
+    assert!((BYTES..BYTES * 3 / 2).contains(&sent), "{sent} bytes");
 }
 
 #[test]
@@ -134,10 +155,7 @@ fn a_move_over_a_slow_link_sends_its_keys_once_and_fails_no_command() {
         return;
     };
     fill_low_slot(&cluster, source, KEY_COUNT, VALUE_BYTES);
-    cluster.network().set_all_links(LinkFaults {
-        bytes_per_s: Some(1_000_000),
-        ..LinkFaults::default()
-    });
+    throttle(&cluster, 1_000_000);
     let before = cluster.network().delivered_bytes(source);
     start_move(&cluster, source, "3000 4000 TO 8192");
     let mut connection = cluster.connect(source);
@@ -151,6 +169,45 @@ fn a_move_over_a_slow_link_sends_its_keys_once_and_fails_no_command() {
     let sent = cluster.network().delivered_bytes(source) - before;
     let bytes = KEY_COUNT * VALUE_BYTES;
     assert!((bytes..bytes * 3 / 2).contains(&sent), "{sent} bytes");
+}
+
+#[test]
+fn a_large_cached_script_moves_over_a_slow_link() {
+    expect_one_slow_transfer(|cluster, [source, _], text| {
+        let eval = ["EVAL", &format!("return 1 --{text}"), "1", LOW_SLOT_TAG];
+        assert_eq!(cluster.connect(source).call(&eval).unwrap(), integer(1));
+        move_slots(cluster, source, "3000 4000 TO 8192");
+    });
+}
+
+#[test]
+fn a_user_is_deleted_in_all_groups_after_a_large_script_on_a_slow_link() {
+    expect_one_slow_transfer(|cluster, [first, second], text| {
+        await_reply(cluster, first, "ACL SETUSER gone on >secret", "OK");
+        await_reply(cluster, second, "AUTH gone secret", "OK");
+        let mut connection = cluster.connect(first);
+        let load = ["SCRIPT", "LOAD", &format!("return 1 --{text}")];
+        assert_eq!(connection.call(&load).unwrap().text().len(), 40);
+        assert_eq!(connection.run("ACL DELUSER gone"), integer(1));
+        await_reply(cluster, second, "ACL USERS", "[default]");
+    });
+}
+
+#[test]
+fn a_large_batch_of_notifications_passes_a_slow_link() {
+    expect_one_slow_transfer(|cluster, [first, second], text| {
+        await_reply(
+            cluster,
+            second,
+            "CONFIG SET notify-keyspace-events E$",
+            "OK",
+        );
+        let mut subscriber = cluster.connect(second);
+        subscriber.run("SUBSCRIBE __keyevent@0__:set");
+        let key = format!("{LOW_SLOT_TAG}{text}");
+        assert_eq!(cluster.connect(first).run(&format!("SET {key} 1")), ok());
+        assert!(format_reply(&subscriber.reply().unwrap()).contains(&key));
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
@@ -236,14 +236,23 @@ impl EventListener {
     /// Polls `source` until it ends the stream, or fails while its group has another leader.
     async fn follow_source(self: &Rc<Self>, stream: &Stream, source: &NodeAddress) {
         let (id, mut cursor) = (rand::random(), 0);
+        // A late poll is not repeated: on a slow link its response may still be arriving.
+        let mut late_poll = None;
         while stream.is_wanted.get() && !self.node.has_stopped() {
-            let outcome = self.poll_source(stream, source, id, cursor).await;
+            let mut poll = late_poll
+                .take()
+                .unwrap_or_else(|| self.poll_source(stream, source, id, cursor));
+            let timeout = Duration::from_millis(EVENT_SOURCE_TIMEOUT_MS);
+            let outcome = net::with_timeout(timeout, &mut poll).await;
+            late_poll = outcome.is_none().then_some(poll);
             // Only the subscribers of notifications lose anything by a new stream, so only they wait for the old one.
             let mut is_patient = true;
-            match outcome {
+            match outcome.unwrap_or(PollOutcome::NoResponse) {
                 _ if !stream.is_wanted.get() => return,
                 PollOutcome::Ended => return,
                 PollOutcome::Replaced => {}
+                // A delayed first poll must not reset a stream that has started, so its id is not used again.
+                PollOutcome::NoResponse if cursor == 0 => return,
                 PollOutcome::NoResponse => {
                     is_patient = stream.kind == EventKind::Notification;
                     self.pause_and_find_leader(stream.group).await;
@@ -285,13 +294,13 @@ impl EventListener {
         }
     }
 
-    async fn poll_source(
-        self: &Rc<Self>,
+    fn poll_source(
+        &self,
         stream: &Stream,
         source: &NodeAddress,
         id: u64,
         cursor: u64,
-    ) -> PollOutcome {
+    ) -> LocalBoxFuture<'static, PollOutcome> {
         let classes = match stream.kind {
             EventKind::Notification => self.listener.borrow().classes,
             _ => KeyspaceEvents::default(),
@@ -308,16 +317,16 @@ impl EventListener {
         let (sender, is_replaced) = oneshot::channel();
         stream.poll_in_flight.set(Some(sender));
         let response = select(self.node.call_node(source, request), is_replaced);
-        match net::with_timeout(Duration::from_millis(EVENT_SOURCE_TIMEOUT_MS), response).await {
-            Some(Either::Left((Ok(response), _))) => {
-                PollOutcome::decode(&response).unwrap_or(PollOutcome::Ended)
+        Box::pin(async {
+            match response.await {
+                Either::Left((Ok(response), _)) => {
+                    PollOutcome::decode(&response).unwrap_or(PollOutcome::Ended)
+                }
+                Either::Left((Err(CallError::Refused(_)), _)) => PollOutcome::Ended,
+                Either::Left((Err(_), _)) => PollOutcome::NoResponse,
+                Either::Right(_) => PollOutcome::Replaced,
             }
-            Some(Either::Left((Err(CallError::Refused(_)), _))) => PollOutcome::Ended,
-            Some(Either::Right(_)) => PollOutcome::Replaced,
-            // A delayed first poll must not reset a stream that has started, so its id is not used again.
-            _ if cursor == 0 => PollOutcome::Ended,
-            _ => PollOutcome::NoResponse,
-        }
+        })
     }
 
     fn report_gap(&self, kind: EventKind) {
