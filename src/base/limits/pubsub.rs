@@ -41,6 +41,9 @@ const _: () = assert!(PUBLISH_REORDER_TIMEOUT_MS < PUBLISH_TIMEOUT_MS);
 /// channel is assumed to have lost messages.
 pub const DROPPED_CHANNEL_NAMES_BYTES_MAX: usize = 256 * 1024;
 
+/// The same limit once a report of those channels was lost in flight, so that the next one passes a wrong MTU.
+pub const DROPPED_CHANNEL_NAMES_RETRY_BYTES_MAX: usize = 1024;
+
 /// How long `SUBSCRIBE` on a newly started node waits for the leader to report the log index at which the node's replay
 /// of old entries ends. It is long enough for a few elections.
 pub const SUBSCRIBE_REPLAY_WAIT_MS: u64 = 2000;

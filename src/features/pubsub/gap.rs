@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BufMut;
 
-use crate::base::limits::DROPPED_CHANNEL_NAMES_BYTES_MAX;
+use crate::base::limits::{DROPPED_CHANNEL_NAMES_BYTES_MAX, DROPPED_CHANNEL_NAMES_RETRY_BYTES_MAX};
 use crate::base::payload::Payload;
 use crate::command::SPUBLISH_ID;
 
@@ -79,6 +79,13 @@ impl Gap {
         };
         for (is_shard_channel, channel) in channels {
             self.add(is_shard_channel, &channel, other.last_published_at);
+        }
+    }
+
+    /// Extends the gap to all channels, unless its names fit into a small packet.
+    pub(super) fn fit_small_packet(&mut self) {
+        if self.channel_name_bytes > DROPPED_CHANNEL_NAMES_RETRY_BYTES_MAX {
+            self.channels = None;
         }
     }
 

@@ -299,8 +299,10 @@ impl PeerMessageQueue {
             // Even an error response completes an `WaitForScriptMessages` or `PubSubMessagesDropped` RPC, since an
             // older release rejects both as unknown.
             (PeerRpc::AfterScript(index), RpcOutcome::Response(_)) => self.script_log_index = index,
-            (PeerRpc::Gap(Some(gap)), RpcOutcome::NotSent | RpcOutcome::NoResponse) => {
-                self.add_gap(gap)
+            (PeerRpc::Gap(Some(gap)), RpcOutcome::NotSent) => self.add_gap(gap),
+            (PeerRpc::Gap(Some(mut gap)), RpcOutcome::NoResponse) => {
+                gap.fit_small_packet();
+                self.add_gap(gap);
             }
             (PeerRpc::Batches(count), RpcOutcome::Response(Some(mut counts))) => {
                 (0..count).for_each(|_| self.pop(Some(&mut counts), outcomes));

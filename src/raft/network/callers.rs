@@ -28,9 +28,14 @@ impl Callers {
         self.0.remove(&id);
     }
 
-    /// Records that a node has closed a connection of any class.
+    /// Records that a node has closed a connection, which need not be the one for calls.
     pub fn on_closed(&mut self, id: u64, now: Instant) {
-        self.0.insert(id, (End::Closed, now));
+        let has_broken_earlier = self.0.get(&id).is_some_and(|(end, at)| {
+            *end == End::Broken && now - *at >= Duration::from_millis(PEER_EXIT_MS)
+        });
+        if !has_broken_earlier {
+            self.0.insert(id, (End::Closed, now));
+        }
     }
 
     /// Records that a connection for calls has failed.
@@ -85,6 +90,7 @@ mod tests {
         (1..=5).for_each(|id| callers.on_broken(id, at(PEER_EXIT_MS)));
         callers.on_closed(3, at(PEER_EXIT_MS));
         callers.on_connected(4);
+        callers.on_closed(5, at(2 * PEER_EXIT_MS));
         let due = PEER_EXIT_MS + CALLER_LOST_MS;
         assert!(callers.take_broken(at(due - 1)).is_empty());
         assert_eq!(callers.take_broken(at(due)), [1, 5]);

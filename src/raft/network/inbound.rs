@@ -216,6 +216,8 @@ async fn serve(
     if let Some(ReadError::Io(error)) = &error {
         let mut callers = shared.callers.borrow_mut();
         match error.kind() {
+            // No sign of an exit: a leader that is cut off closes the connection of its repeater.
+            _ if hello.class == ConnectionClass::Votes => {}
             ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe => {
                 callers.on_closed(hello.from, Instant::now());
             }

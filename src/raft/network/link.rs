@@ -410,7 +410,10 @@ impl Link {
             .map(|request| request.queued_at);
         let silent = now - self.last_progress_at.get() > timeout;
         let dead = silent && oldest.is_some_and(|since| now - since > timeout);
-        if dead || (unused && pending.is_empty()) {
+        if dead {
+            // The peer may still hear this node, and would take a FIN for its exit; see `callers.rs`.
+            stream.abort();
+        } else if unused && pending.is_empty() {
             stream.shutdown();
         }
         false

@@ -298,6 +298,37 @@ fn an_isolated_publisher_disconnects_the_subscribers_of_other_nodes() {
 }
 
 #[test]
+fn a_publisher_that_receives_no_packets_disconnects_the_subscribers_of_other_nodes() {
+    let Some((cluster, [leader, followers @ ..])) = start(&[]) else {
+        return;
+    };
+    let subscribers = followers.map(|node| {
+        let mut subscriber = cluster.connect(node);
+        subscriber.run("SUBSCRIBE news");
+        subscriber
+    });
+    for follower in followers {
+        cluster.network().partition_one_way(follower, leader);
+    }
+    subscribers.into_iter().for_each(expect_disconnect);
+}
+
+#[test]
+fn dropped_messages_are_reported_although_their_channels_exceed_the_mtu() {
+    let Some((cluster, [leader, one, other])) = start(&[]) else {
+        return;
+    };
+    let mut subscriber = cluster.connect(one);
+    subscriber.run("PSUBSCRIBE *");
+    for node in [leader, one] {
+        cluster.network().drop_large_packets(other, node);
+    }
+    let publish = format!("PUBLISH {} text", large_value());
+    assert_eq!(cluster.connect(other).run(&publish), integer(0));
+    expect_disconnect(subscriber);
+}
+
+#[test]
 fn the_exit_of_a_node_disconnects_no_subscriber() {
     let Some((mut cluster, [leader, one, other])) = start(&[]) else {
         return;
