@@ -24,6 +24,10 @@ const PACING_ROUND_TRIPS: u32 = 2;
 /// A late round aims this far below the target, so that the next one is late only for another reason.
 const BACKOFF: f64 = 0.8;
 
+/// No connection's window causes a latency this far above the highest target for this many rounds in a row.
+const OVERSHOOT_MAX: f64 = 1.2;
+const OVERSHOOT_ROUNDS_MAX: u32 = 3;
+
 /// With less than two full segments on their way, the receiver would delay its ACK.
 const SEGMENTS_MIN: u64 = 4;
 
@@ -46,6 +50,10 @@ struct Estimate {
     latency_target: Duration,
     /// The number of consecutive rounds that have missed the target.
     late_rounds: u32,
+    /// The number of consecutive rounds beyond [`OVERSHOOT_MAX`].
+    overshoot_rounds: u32,
+    /// The link's own latency, if that has outgrown the highest target. The kernel's minimum takes minutes to follow.
+    round_trip_floor: Duration,
     round: Round,
 }
 
@@ -103,6 +111,8 @@ impl SendWindow {
             used_at: now,
             latency_target: Duration::from_millis(PEER_LATENCY_MS_TARGET),
             late_rounds: 0,
+            overshoot_rounds: 0,
+            round_trip_floor: Duration::ZERO,
             round: next_round,
         });
         estimate.update(state, next_round);
@@ -129,14 +139,13 @@ impl Estimate {
         if next_round.start_bytes + in_network_bytes < end_bytes {
             self.round.unsent_for = now - self.round.started_at;
         }
-        let pacing = (self.round.unsent_for).min(PACING_ROUND_TRIPS * state.round_trip_min);
+        let round_trip = state.round_trip_min.max(self.round_trip_floor);
+        let pacing = (self.round.unsent_for).min(PACING_ROUND_TRIPS * round_trip);
         let latency = now - self.round.started_at - pacing;
-        let target = self
-            .latency_target
-            .max(state.round_trip_min.mul_f64(HEADROOM));
+        let target = self.latency_target.max(round_trip.mul_f64(HEADROOM));
         let latency_max = Duration::from_millis(PEER_LATENCY_MS_MAX);
         // Without a queue, the link probably has room for much more. If not, the latency stays tolerable.
-        let aim = match latency <= state.round_trip_min.mul_f64(UNLOADED) {
+        let aim = match latency <= round_trip.mul_f64(UNLOADED) {
             true => target.max(latency_max),
             false => target,
         };
@@ -161,11 +170,32 @@ impl Estimate {
             // The extra segment lets a small window catch up with those of other connections.
             self.window_bytes = (scaled_bytes as u64 + state.segment_bytes).max(self.window_bytes);
         }
+        self.adapt_target(latency, target);
+        self.round = next_round;
+    }
+
+    /// Raises the target if the window is not the cause of late rounds: the route has become longer, or foreign traffic
+    /// fills the queue.
+    fn adapt_target(&mut self, latency: Duration, target: Duration) {
+        let latency_max = Duration::from_millis(PEER_LATENCY_MS_MAX);
+        match self.round.is_late && latency > target.max(latency_max).mul_f64(OVERSHOOT_MAX) {
+            true => self.overshoot_rounds += 1,
+            false => self.overshoot_rounds = 0,
+        }
         if self.late_rounds >= PEER_LATE_ROUNDS_MAX {
-            // The window is not the cause: the route has become longer, or foreign traffic fills the queue.
             self.latency_target = latency_max;
         }
-        self.round = next_round;
+        if self.overshoot_rounds >= OVERSHOOT_ROUNDS_MAX
+            || self.late_rounds >= 2 * PEER_LATE_ROUNDS_MAX
+        {
+            (
+                self.round_trip_floor,
+                self.late_rounds,
+                self.overshoot_rounds,
+            ) = (latency, 0, 0);
+            self.window_bytes = self.window_bytes.max(PEER_SEND_WINDOW_BYTES_FIRST);
+        }
+        self.round_trip_floor = self.round_trip_floor.min(latency);
     }
 }
 
@@ -270,11 +300,16 @@ mod tests {
 
     #[test]
     fn a_longer_route_does_not_starve_the_connection() {
-        let mut link = SharedLink::new(20, 0, 1);
-        link.round_trip_us = 150_000;
-        link.saturate(5000);
-        let (percent, _) = link.saturate(5000);
-        assert!(percent >= 80, "{percent} %");
+        for (round_trip_ms, ramp_ms) in [(150, 5000), (210, 8000), (250, 5000), (600, 12_000)] {
+            let mut link = SharedLink::new(20, 0, 1);
+            link.round_trip_us = 1000 * round_trip_ms;
+            link.saturate(ramp_ms);
+            let (percent, longest_ms) = link.saturate(5000);
+            assert!(
+                percent >= 80 && longest_ms < round_trip_ms * 3 / 2,
+                "{round_trip_ms} ms: {percent} %, {longest_ms} ms"
+            );
+        }
     }
 
     #[test]
