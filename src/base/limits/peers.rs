@@ -155,8 +155,8 @@ pub const PEER_PROBE_BYTES: usize = 10 * 1024;
 /// and shorter than it takes a voter to fall out of sync.
 pub const WITNESS_PROBE_AFTER_MS: u64 = 200;
 
-/// How long a new leader's first entries wait for the previous leader. The witness is probed before that.
-pub const PREVIOUS_LEADER_ACK_MS: u64 = WITNESS_PROBE_AFTER_MS + 20;
+/// The least time that a new leader waits for a connected voter's first ack. The witness is probed before that.
+pub const FIRST_ACK_MS_MIN: u64 = WITNESS_PROBE_AFTER_MS + 20;
 
 /// How many relays one check probes: all other nodes of two groups of three.
 pub const RELAYS_PROBED_MAX: usize = 4;
@@ -201,7 +201,8 @@ pub const LEADER_PAUSE_MEMORY_MS: u64 = 30_000;
 /// longer need an acknowledgement from its zone (failure domain). The time is longer than a disk stall.
 pub const VOTER_OUT_OF_SYNC_MS: u64 = 3000;
 
-/// The lag below which an out-of-sync voter counts as in sync again. Writes then wait for it to catch up.
+/// The lag below which an out-of-sync voter counts as in sync again, apart from its round trip. Writes then wait for it
+/// to catch up.
 pub const VOTER_IN_SYNC_LAG_MS: u64 = 100;
 
 /// The maximum number of a follower's AppendEntries responses that the leader holds back until a voter in another zone

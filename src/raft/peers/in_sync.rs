@@ -14,8 +14,8 @@
 //!
 //! The leader does not wait for an out-of-sync voter. A voter falls out of sync when it is unresponsive or has lacked
 //! an entry for [`VOTER_OUT_OF_SYNC_MS`], and is in sync again once it lacks only entries younger than
-//! [`VOTER_IN_SYNC_LAG_MS`]. The previous leader may have been replaced for a broken link that passes heartbeats, so it
-//! also counts as unresponsive until it has acknowledged an append that followed a probe.
+//! [`VOTER_IN_SYNC_LAG_MS`] and a round trip. The previous leader may have been replaced for a broken link that passes
+//! heartbeats, so it also counts as unresponsive until it has acknowledged an append that followed a probe.
 //!
 //! This module is about liveness: whether some node *can* be elected. Safety follows from Raft's own rules, which need
 //! only log positions.
@@ -31,7 +31,7 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
-use crate::base::limits::{PREVIOUS_LEADER_ACK_MS, VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
+use crate::base::limits::{FIRST_ACK_MS_MIN, VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
 use crate::raft::types::{Node, TypeConfig, Vote};
@@ -87,7 +87,7 @@ impl InSyncVoters {
             last_response_at: RefCell::default(),
             previous_leader: Cell::new(None),
             probed_under: Cell::new(None),
-            lag_tracker: RefCell::new(LagTracker::new(0, CoreInstant::now())),
+            lag_tracker: RefCell::new(LagTracker::new(0, CoreInstant::now(), Duration::ZERO)),
             heartbeat_interval,
             lease,
         }))
@@ -119,9 +119,10 @@ impl InSyncVoters {
         self.0.spans_multiple_zones.get()
     }
 
-    /// Records that this node follows `node`.
+    /// Records that this node follows `node`, and has just heard from it.
     pub(in crate::raft) fn record_leader(&self, node: u64) {
         self.0.previous_leader.set(Some(node));
+        self.record_response(node);
     }
 
     /// Whether `node` is the previous leader, and writes may have to wait for it. True once for each `vote`.
@@ -194,6 +195,11 @@ fn has_stepped_down(metrics: &RaftMetrics<TypeConfig>, vote: Vote) -> bool {
 }
 
 impl InSyncState {
+    /// The longest round trip for which the lease is meant. Two of them are shorter than [`VOTER_OUT_OF_SYNC_MS`].
+    fn round_trip_max(&self) -> Duration {
+        self.lease.min(Duration::from_millis(VOTER_OUT_OF_SYNC_MS)) / 3
+    }
+
     /// Resolves once the leader's log is durable up to `index`.
     ///
     /// # Errors
@@ -235,12 +241,19 @@ impl InSyncState {
         let instant = CoreInstant::now();
         let mut lag = self.lag_tracker.borrow_mut();
         if lag.term != metrics.current_term {
-            *lag = LagTracker::new(metrics.current_term, instant);
+            *lag = LagTracker::new(metrics.current_term, instant, self.round_trip_max());
         }
         let last_response_at = self.last_response_at.borrow();
-        // Give voters a grace period to respond to a new leader.
-        let grace_is_over = instant - lag.started_at > 2 * self.heartbeat_interval;
+        let first_ack_timeout =
+            Duration::from_millis(FIRST_ACK_MS_MIN).max(2 * self.round_trip_max());
+        let (term_age, previous_leader) = (instant - lag.started_at, self.previous_leader.get());
         let is_silent = |id: u64| {
+            // Give voters a grace period to respond to a new leader. One that is connected may just be distant, unless
+            // it has fallen silent as the leader.
+            let grace_is_over = term_age > 2 * self.heartbeat_interval
+                && (term_age > first_ack_timeout
+                    || previous_leader == Some(id)
+                    || !peers.is_connected(id));
             let idle = last_response_at.get(&id).map(|at| instant - *at);
             let is_disconnected =
                 |idle| idle > 2 * self.heartbeat_interval && !peers.is_connected(id);
@@ -250,9 +263,9 @@ impl InSyncState {
         let voter = |id: &u64| {
             let node = metrics.membership_config.get_node(id)?;
             let matched_index = matched.and_then(|all| (*all.get(id)?).map(|at| at.index));
-            let fails_probe = self.previous_leader.get() == Some(*id)
+            let fails_probe = previous_leader == Some(*id)
                 && matched_index.is_none()
-                && instant - since > Duration::from_millis(PREVIOUS_LEADER_ACK_MS);
+                && instant - since > first_ack_timeout;
             Some(Voter {
                 id: *id,
                 zone: &node.zone,
@@ -297,17 +310,20 @@ impl Voter<'_> {
 pub(super) struct LagTracker {
     term: u64,
     started_at: CoreInstant,
+    /// The lag within which a voter is in sync again.
+    lag_max: Duration,
     out_of_sync_voters: BTreeSet<u64>,
     /// Pairs of the time at which `update` first saw an entry, and that entry's index. Holds the newest pair that is
-    /// older than [`VOTER_IN_SYNC_LAG_MS`], and all later pairs.
+    /// older than `lag_max`, and all later pairs.
     entry_first_seen_times: VecDeque<(CoreInstant, u64)>,
 }
 
 impl LagTracker {
-    pub(super) fn new(term: u64, started_at: CoreInstant) -> LagTracker {
+    pub(super) fn new(term: u64, started_at: CoreInstant, round_trip: Duration) -> LagTracker {
         LagTracker {
             term,
             started_at,
+            lag_max: Duration::from_millis(VOTER_IN_SYNC_LAG_MS) + round_trip,
             out_of_sync_voters: BTreeSet::new(),
             entry_first_seen_times: VecDeque::new(),
         }
@@ -329,7 +345,7 @@ impl LagTracker {
         {
             self.entry_first_seen_times.push_back((now, index));
         }
-        let lag_max = Duration::from_millis(VOTER_IN_SYNC_LAG_MS);
+        let lag_max = self.lag_max;
         let is_old =
             |sample: Option<&(CoreInstant, u64)>| sample.is_some_and(|(at, _)| now - *at > lag_max);
         while is_old(self.entry_first_seen_times.get(1)) {

@@ -28,7 +28,7 @@ fn two_data_voters_and_witness(follower_matched: u64) -> Vec<Voter<'static>> {
 #[test]
 fn witness_gets_an_entry_once_all_in_sync_voters_have_it() {
     let now = CoreInstant::now();
-    let mut tracker = LagTracker::new(1, now);
+    let mut tracker = LagTracker::new(1, now, Duration::ZERO);
     let mut may_send = |config: Vec<Voter>, index, waited, at| {
         tracker.update(std::slice::from_ref(&config), index, waited, at);
         tracker.is_on_enough_data_voters(&config, index)
@@ -78,7 +78,7 @@ fn witness_gets_an_entry_once_all_in_sync_voters_have_it() {
 #[test]
 fn witness_gets_an_entry_once_three_of_four_data_voters_or_all_in_sync_ones_have_it() {
     let now = CoreInstant::now();
-    let mut tracker = LagTracker::new(1, now);
+    let mut tracker = LagTracker::new(1, now, Duration::ZERO);
     let config = |have: [u64; 4]| {
         let with_data = have.into_iter().zip(1..);
         let with_data = with_data.map(|(has, id)| voter(id, "", has));
@@ -99,7 +99,7 @@ fn witness_gets_an_entry_once_three_of_four_data_voters_or_all_in_sync_ones_have
 #[test]
 fn single_zone_quorum_waits_for_an_in_sync_voter_in_another_zone() {
     let now = CoreInstant::now();
-    let mut tracker = LagTracker::new(1, now);
+    let mut tracker = LagTracker::new(1, now, Duration::ZERO);
     let config = |third| vec![voter(1, "a", 5), voter(2, "a", 5), voter(3, "b", third)];
     assert!(!tracker.survives_zone_loss(&config(4), [1, 2], 5));
     assert!(tracker.survives_zone_loss(&config(5), [1, 2], 5));
@@ -120,4 +120,22 @@ fn single_zone_quorum_waits_for_an_in_sync_voter_in_another_zone() {
     lost[2].is_unresponsive = true;
     tracker.update(std::slice::from_ref(&lost), 5, Duration::ZERO, now);
     assert!(tracker.survives_zone_loss(&lost, [1, 2], 5));
+}
+
+#[test]
+fn distant_voter_returns_to_sync_under_steady_writes() {
+    // An entry every 10 ms, so the voter always lacks 15.
+    let now = CoreInstant::now();
+    let mut tracker = LagTracker::new(1, now, Duration::from_millis(150));
+    tracker.out_of_sync_voters.insert(2);
+    for index in 15..50 {
+        let at = now + Duration::from_millis(10 * index);
+        tracker.update(
+            &[two_data_voters_and_witness(index - 15)],
+            index,
+            Duration::ZERO,
+            at,
+        );
+    }
+    assert!(tracker.out_of_sync_voters.is_empty());
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::appends::{self, AppendHistory};
 use super::client::WorkloadRun;
-use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, ok};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, eventually, ok};
 
 /// The witness's node number. It has the first address, so the bootstrap must choose another node as the first leader.
 const WITNESS: usize = 0;
@@ -276,4 +276,45 @@ fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
     assert_eq!(connection.run("SET a 3"), ok());
     cluster.resume(2);
     cluster.expect_equal_digests();
+}
+
+#[test]
+fn a_write_waits_for_a_distant_zone_after_a_transfer() {
+    const ROUND_TRIP: Duration = Duration::from_millis(300);
+    let timeouts = [
+        "--cluster-heartbeat-ms",
+        "50",
+        "--cluster-election-ms",
+        "2000",
+    ];
+    let Some(mut cluster) = Cluster::with_network(3, &timeouts) else {
+        return;
+    };
+    let peers = cluster.peers(3);
+    for (node, zone) in ["near", "near", "far"].into_iter().enumerate() {
+        cluster.start(node, &["--cluster-peers", &peers, "--zone", zone]);
+    }
+    cluster.await_writable_voters(3);
+    let transfer_to = |node| {
+        let transfer = format!("RAFT TRANSFER {}", cluster.address(node));
+        eventually("the transfer", || {
+            cluster.try_run(node, &transfer);
+            cluster.raft_field(node, "raft_role") == "leader"
+        });
+    };
+    transfer_to(2);
+    cluster.network().delay_packets_from(2, ROUND_TRIP);
+    for leader in [0, 1] {
+        std::thread::scope(|scope| {
+            let mut connection = cluster.connect(leader);
+            scope.spawn(move || {
+                for _ in 0..8 {
+                    let started = Instant::now();
+                    assert_eq!(connection.run("SET key value"), ok());
+                    assert!(started.elapsed() >= ROUND_TRIP, "{:?}", started.elapsed());
+                }
+            });
+            transfer_to(leader);
+        });
+    }
 }

@@ -220,6 +220,12 @@ impl Network {
         links.iter_mut().flatten().for_each(|one| *one = faults);
     }
 
+    /// Delays all packets that `node` sends.
+    pub fn delay_packets_from(&self, node: usize, delay: Duration) {
+        let mut links = self.links.0.lock().unwrap();
+        links[node].iter_mut().for_each(|one| one.delay = delay);
+    }
+
     pub fn heal(&self) {
         self.set_all_links(LinkFaults::default());
     }
