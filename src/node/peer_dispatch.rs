@@ -109,6 +109,7 @@ impl PeerDispatcher {
             | PeerCall::RunForwardedCommandsWithId
             | PeerCall::WaitForForwardedWriteAcks
             | PeerCall::CatalogDifference
+            | PeerCall::SmallCatalogDifference
             | PeerCall::UpdateSharedCatalog
             | PeerCall::SplitObjections
             | PeerCall::SlotsIfNoUnownedKeys
@@ -139,6 +140,7 @@ impl PeerDispatcher {
             }
             PeerCall::WaitForForwardedWriteAcks => Box::pin(server.serve_replica_acks(body)),
             PeerCall::CatalogDifference => ready(groups.mirror.serve_catalog_difference(&body)),
+            PeerCall::SmallCatalogDifference => ready(groups.mirror.serve_small_difference(&body)),
             PeerCall::UpdateSharedCatalog => {
                 Box::pin(groups.mirror.clone().serve_mirror_catalog(body))
             }

@@ -42,6 +42,9 @@ pub const DEPOSED_LEADER_TIMEOUT_MS: u64 = 1000;
 /// are equal in all groups) waits for the other groups to apply the change. A slower group catches up later.
 pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 
+/// The largest change of the shared catalog that shares a connection with forwarded commands: half a second at 1 Mbit/s.
+pub const SMALL_CATALOG_DIFFERENCE_BYTES_MAX: usize = 64 * 1024;
+
 /// The maximum number of keys in one step of an incremental scan over the whole keyspace: about a millisecond of work.
 pub const KEYSPACE_WALK_STEP_KEYS_MAX: u64 = 2000;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
-use crate::base::limits::SHARED_CATALOG_WAIT_MS;
+use crate::base::limits::{SHARED_CATALOG_WAIT_MS, SMALL_CATALOG_DIFFERENCE_BYTES_MAX};
 use crate::base::payload::Payload;
 use crate::catalog::{CatalogChange, Feature};
 use crate::command::group_split;
@@ -96,6 +96,12 @@ impl CatalogMirror {
         }
     }
 
+    pub fn serve_small_difference(&self, inventory: &[u8]) -> Bytes {
+        Some(self.serve_catalog_difference(inventory))
+            .filter(|response| response.len() <= SMALL_CATALOG_DIFFERENCE_BYTES_MAX)
+            .unwrap_or_else(|| rpc::error("the difference is large"))
+    }
+
     /// Fetches the shared catalog until this group has the revision in `body`, and then responds.
     pub async fn serve_mirror_catalog(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let Some(revision) = body.read_u64() else {
@@ -159,16 +165,41 @@ impl CatalogMirror {
         }
     }
 
+    /// A small difference, such as a deleted user, must not wait behind a move, and commands must not wait behind a
+    /// large one. An older release refuses the first call too.
+    async fn request_difference(&self, inventory: &[u8]) -> Option<Bytes> {
+        let (_, leader) = self.node.leader_of(0)?;
+        let encoder = |kind| {
+            move |out: &mut Vec<u8>| {
+                out.put_slice(&self.node.request_header(kind));
+                out.put_slice(inventory);
+            }
+        };
+        let small = encoder(PeerCall::SmallCatalogDifference);
+        let response = self
+            .node
+            .call_node_with_encoder(&leader, small)
+            .await
+            .ok()?;
+        if rpc::parse_ok(&response).is_some() {
+            return Some(response);
+        }
+        let (transport, large) = (
+            &self.node.rpc().transport,
+            encoder(PeerCall::CatalogDifference),
+        );
+        transport.call_on_move_connection(&leader, large).await.ok()
+    }
+
     /// Fetches and applies the first group's changes. Returns `None` unless this group's catalog has advanced.
     async fn fetch_shared_catalog(self: &Rc<Self>) -> Option<()> {
         let catalog = Some(self.node.catalog()).filter(|catalog| catalog.group_id() != 0)?;
         if self.node.leader_of(0).is_none() {
             self.gossip.poll_group(0, true).await;
         }
-        let mut request = self.node.request_header(PeerCall::CatalogDifference);
-        request.put_slice(&catalog.shared_row_hashes().to_bytes());
-        let call = self.node.call_node(&self.node.leader_of(0)?.1, request);
-        let response = self.node.await_transfer(0, call).await?.ok()?;
+        let inventory = catalog.shared_row_hashes().to_bytes();
+        let request = self.request_difference(&inventory);
+        let response = self.node.await_transfer(0, request).await??;
         let difference = rpc::parse_ok(&response)?;
         // A change that this build cannot apply must not reach the log.
         let (change, base) = (

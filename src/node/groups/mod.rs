@@ -42,7 +42,7 @@
 //!   whether the entry must be on their disks, and a timeout in ms (u16). The response is the number of replicas that
 //!   have the entry (u8).
 //! - `CatalogDifference` (83): the hashes of the caller's shared catalog rows. The response is the catalog change that
-//!   brings the caller up to date.
+//!   brings the caller up to date. `SmallCatalogDifference` (93) is the same, but fails for a large change.
 //! - `UpdateSharedCatalog` (84): a revision of the shared catalog (u64). The empty response is sent once the node has
 //!   applied it.
 //! - `SplitObjections` (85) has no payload. The response is a text that says why a split needs `FORCE`, or is empty.

@@ -23,7 +23,7 @@ pub(super) enum ConnectionClass {
     EventualDatabases,
     /// A connection to another node, through this one; see [`tunnel`](super::tunnel). From cluster version 4 on.
     Tunnel,
-    /// The keys of a slot move. From cluster version 4 on.
+    /// The keys and scripts of a slot move, and large changes of the shared catalog. From cluster version 4 on.
     MovePieces,
 }
 
@@ -152,9 +152,10 @@ impl ConnectionClass {
             ConnectionClass::Votes
             | ConnectionClass::Entries
             | ConnectionClass::CheckpointTransfer
-            | ConnectionClass::Tunnel
-            | ConnectionClass::MovePieces => 4 * 1024,
-            ConnectionClass::NodeRpc | ConnectionClass::EventualDatabases => 64 * 1024,
+            | ConnectionClass::Tunnel => 4 * 1024,
+            ConnectionClass::NodeRpc
+            | ConnectionClass::MovePieces
+            | ConnectionClass::EventualDatabases => 64 * 1024,
         }
     }
 

@@ -171,6 +171,8 @@ peer_calls! {
     MoveSlots = 91,
     /// Waits for a group's next key events.
     PollKeyEvents = 92,
+    /// As `CatalogDifference`, but fails if the response would delay the connection's other calls.
+    SmallCatalogDifference = 93,
 }
 
 impl PeerCall {
@@ -239,6 +241,7 @@ mod tests {
             (90, PeerCall::RunForwardedCommandsWithId),
             (91, PeerCall::MoveSlots),
             (92, PeerCall::PollKeyEvents),
+            (93, PeerCall::SmallCatalogDifference),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

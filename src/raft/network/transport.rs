@@ -306,7 +306,7 @@ impl Transport {
         })
     }
 
-    /// As [`Transport::call_with_encoder`], but on the separate connection for the keys of slot moves.
+    /// As [`Transport::call_with_encoder`], but on the separate connection for bulk data between groups.
     ///
     /// # Errors
     /// As [`Transport::call`].
