@@ -32,6 +32,8 @@ enum Wait {
 pub struct Outages {
     /// For each wait in progress: a number that changes with any progress, and since when it has been the same.
     waits: RefCell<BTreeMap<Wait, (u64, u64)>>,
+    /// The unreachable groups from which no node is connected either.
+    silent_groups: RefCell<Vec<u16>>,
 }
 
 impl Outages {
@@ -117,9 +119,11 @@ impl RaftCore {
                 "{node} is cut off from this node or has lost power: disconnecting any subscribers"
             );
         }
-        // Only once for each node: it may be down for long, and no other node would serve the subscribers better.
+        let has_lost_group = self.update_silent_groups(rpc);
+        // Only once for each node or group: it may be down for long, and no other node would serve the subscribers better.
         let age_ms = match lost.is_empty() {
             false => 0,
+            true if has_lost_group => GROUP_UNREACHABLE_REPORT_MS,
             true if self.health.outages.duration_ms(Wait::Quorum) >= SUBSCRIBER_CUT_OFF_MS => {
                 SUBSCRIBER_CUT_OFF_MS
             }
@@ -128,6 +132,20 @@ impl RaftCore {
         if let Some(since) = Instant::now().checked_sub(Duration::from_millis(age_ms)) {
             rpc.relay.on_cut_off(since);
         }
+    }
+
+    /// Returns whether another group has fallen silent. Even if its nodes have exited, they may be back behind a broken
+    /// link: with a quorum of their own, they would serve publishers.
+    fn update_silent_groups(&self, rpc: &Rpc) -> bool {
+        let (outages, map) = (&self.health.outages, self.state_machine.group_map.borrow());
+        let is_connected = |group: &u16| {
+            map.members()
+                .any(|(id, member)| id == *group && rpc.transport.is_connected(member.id))
+        };
+        let mut silent = outages.unreachable_groups();
+        silent.retain(|group| !is_connected(group));
+        let earlier = outages.silent_groups.replace(silent.clone());
+        silent.iter().any(|group| !earlier.contains(group))
     }
 
     fn waits_for_log(&self, state: &GroupState, rpc: &Rpc) -> Vec<(Wait, u64)> {
