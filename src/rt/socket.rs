@@ -224,6 +224,8 @@ pub enum TcpProgress {
     Stalled,
     /// Data has just arrived, or several segments are on their way.
     Transferring,
+    /// A retransmission is unacknowledged so far, which may be the start of a stall.
+    Retransmitting,
     Quiet,
 }
 
@@ -253,7 +255,8 @@ pub fn progress(socket: &impl AsRawFd) -> TcpProgress {
             TcpProgress::Transferring
         }
         _ if is_recent(info.tcpi_last_data_recv) => TcpProgress::Transferring,
-        _ => TcpProgress::Quiet,
+        0 => TcpProgress::Quiet,
+        _ => TcpProgress::Retransmitting,
     }
 }
 

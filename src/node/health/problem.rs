@@ -62,7 +62,7 @@ kinds! {
     COMMITS_STALLED = "commits_stalled", Unavailable, "Check the followers' disks, and the leader's links to them.";
     MOVE_STALLED = "move_stalled", Unavailable, "Restore the network between the two groups; the move then ends by itself.";
     SCRIPT_BUSY = "script_busy", Unavailable, "Wait, or end the script with SCRIPT KILL or FUNCTION KILL.";
-    LINK_BROKEN = "link_broken", Degraded, "Check firewalls, routes and the MTU between the two peer ports.";
+    LINK_BROKEN = "link_broken", Degraded, "Check firewalls, routes, the MTU and the bandwidth between the two peer ports.";
     GROUP_UNREACHABLE = "group_unreachable", Degraded, "Restore the network between the two groups.";
     MEMBER_STALLED = "member_stalled", Degraded, "Check its CPU, its disk and its link to the leader.";
     NOT_A_MEMBER = "not_a_member", Degraded, "Stop it, or add it again with quorate member add.";

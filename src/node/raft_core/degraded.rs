@@ -225,7 +225,11 @@ impl RaftCore {
             return false;
         }
         let mut successors = self.group.progress().unwrap_or_default();
-        successors.retain(|member| member.is_voter && !member.is_witness);
+        // A follower that is down, or gets no heartbeats, can neither report nor succeed.
+        let is_recent = |at: Instant| at.elapsed() < self.group.lease();
+        successors.retain(|member| {
+            member.is_voter && !member.is_witness && member.last_acked.is_some_and(is_recent)
+        });
         let unable = successors
             .iter()
             .filter(|member| reports.contains(&member.id));

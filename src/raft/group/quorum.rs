@@ -190,7 +190,7 @@ impl Group {
     }
 
     /// The leader's lease: how long a quorum's acknowledgement remains valid.
-    pub(super) fn lease(&self) -> Duration {
+    pub fn lease(&self) -> Duration {
         self.vote_state.lease
     }
 }

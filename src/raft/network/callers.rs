@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::connection_class::ConnectionClass;
+use super::dial::LinkTarget;
 use super::transport::Transport;
 use crate::base::address::NodeAddress;
 use crate::base::limits::{CALLER_LOST_MS, PEER_EXIT_MS};
@@ -49,11 +50,11 @@ impl Callers {
         }
     }
 
-    /// Returns each node once whose connection has been broken for long.
-    fn take_broken(&mut self, now: Instant) -> Vec<u64> {
+    /// Returns each node once whose connection has been broken for long, and when it broke.
+    fn take_broken(&mut self, now: Instant) -> BTreeMap<u64, Instant> {
         let timeout = Duration::from_millis(CALLER_LOST_MS);
         let old = self.0.extract_if(.., |_, (_, at)| now - *at >= timeout);
-        old.filter_map(|(id, (end, _))| (end == End::Broken).then_some(id))
+        old.filter_map(|(id, (end, at))| (end == End::Broken).then_some((id, at)))
             .collect()
     }
 }
@@ -62,7 +63,7 @@ impl Transport {
     /// The nodes of the cluster that were found to be cut off from this one since the last call.
     pub fn take_lost_callers(&self) -> Vec<NodeAddress> {
         let mut lost = self.0.callers.borrow_mut().take_broken(Instant::now());
-        lost.retain(|id| {
+        lost.retain(|id, _| {
             let inbound = self.0.inbound.borrow();
             let mut connections = inbound.values().filter(|one| one.peer_id == Some(*id));
             !connections.any(|one| one.class == Some(ConnectionClass::NodeRpc))
@@ -70,10 +71,23 @@ impl Transport {
         if lost.is_empty() {
             return Vec::new();
         }
-        let nodes = self.0.other_nodes().into_iter();
-        nodes
-            .filter_map(|(address, id)| lost.contains(&id).then_some(address))
-            .collect()
+        let mut nodes = self.0.other_nodes();
+        nodes.retain(|address, id| {
+            lost.get(id)
+                .is_some_and(|at| !self.has_exited(address, *at))
+        });
+        nodes.into_keys().collect()
+    }
+
+    /// Whether a node has closed this node's connection for calls at about the time `at`. A node of another group has
+    /// only one connection of its own, which its exit may reset.
+    fn has_exited(&self, address: &NodeAddress, at: Instant) -> bool {
+        let links = self.0.links.borrow();
+        let link = links.get(&LinkTarget::for_calls(address, ConnectionClass::NodeRpc));
+        link.and_then(|link| link.closed_by_peer_at.get())
+            .is_some_and(|closed| {
+                closed.max(at) - closed.min(at) < Duration::from_millis(PEER_EXIT_MS)
+            })
     }
 }
 
@@ -93,7 +107,7 @@ mod tests {
         callers.on_closed(5, at(2 * PEER_EXIT_MS));
         let due = PEER_EXIT_MS + CALLER_LOST_MS;
         assert!(callers.take_broken(at(due - 1)).is_empty());
-        assert_eq!(callers.take_broken(at(due)), [1, 5]);
+        assert!(callers.take_broken(at(due)).into_keys().eq([1, 5]));
         assert!(callers.0.is_empty());
     }
 }

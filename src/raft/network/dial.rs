@@ -32,6 +32,9 @@ use crate::rt::socket::TcpProgress;
 /// With TLS.
 const HANDSHAKE_ROUND_TRIPS_MAX: u32 = 3;
 
+/// How often a probe without an echo is checked for a stall.
+const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The local node's identity, credentials and statistics, shared by all connections.
 pub(super) struct LocalNode {
     pub node_id: u64,
@@ -201,11 +204,16 @@ impl Dialer {
                 &payload
             ));
             let timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
+            let mut deadline = Instant::now() + timeout;
             loop {
-                match net::with_timeout(timeout, &mut echo).await {
-                    Some(echoed) => break echoed?,
-                    None if channel.stream().progress() == TcpProgress::Transferring => {}
-                    None => {
+                if let Some(echoed) = net::with_timeout(PROBE_POLL_INTERVAL, &mut echo).await {
+                    break echoed?;
+                }
+                let now = Instant::now();
+                match channel.stream().progress() {
+                    progress if now < deadline && progress != TcpProgress::Stalled => {}
+                    TcpProgress::Transferring => deadline = now + timeout,
+                    _ => {
                         let reason = "large packets are lost: check the MTU";
                         return Err(DialError::unreachable(Cause::DataLost, reason));
                     }

@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::io::ErrorKind::UnexpectedEof;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -17,16 +18,16 @@ use futures::future::{Either, select};
 
 use super::CallError;
 use super::channel::Channel;
-use super::connection::{Outbox, Reader};
+use super::connection::{Outbox, ReadError, Reader};
 use super::connection_class::{CALLS_FAIL, ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::connections::PeerConnection;
 use super::dial::{ConnectError, DialError, Dialer, LinkTarget, LocalNode};
 use super::frame::{Frame, FrameError};
 use super::route::Route;
 use crate::base::limits::{
-    CONNECT_FAILURE_VALID_MS, LINK_STALL_MS, PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN,
-    PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX, PEER_TCP_TIMEOUT_MS,
-    PEER_TIMEOUT_CHECK_MS,
+    CONNECT_FAILURE_VALID_MS, LINK_STALL_MS, OUTAGE_REPORT_MS, PEER_BACKOFF_MS_MAX,
+    PEER_BACKOFF_MS_MIN, PEER_CONNECT_TIMEOUT_MS, PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX,
+    PEER_TCP_TIMEOUT_MS, PEER_TIMEOUT_CHECK_MS,
 };
 use crate::rt::CoreInstant;
 use crate::rt::net::{self, Stream};
@@ -48,6 +49,12 @@ pub(super) struct Link {
     last_progress_at: Cell<CoreInstant>,
     /// When the connection was first seen to be stalled, if it still is.
     stalled_at: Cell<Option<Instant>>,
+    /// What the kernel reported at the last check, if requests were pending.
+    last_progress: Cell<Option<TcpProgress>>,
+    /// Since when bytes have been moving without completing any response.
+    transferring_since: Cell<Option<CoreInstant>>,
+    /// When the peer last closed a connection on a path without faults.
+    pub closed_by_peer_at: Cell<Option<Instant>>,
     backoff_ms: Cell<u64>,
     has_connected_before: Cell<bool>,
     /// When and why the last attempt to connect failed, if it did.
@@ -94,6 +101,9 @@ impl Link {
             last_request_at: Cell::new(CoreInstant::now()),
             last_progress_at: Cell::new(CoreInstant::now()),
             stalled_at: Cell::new(None),
+            last_progress: Cell::new(None),
+            transferring_since: Cell::new(None),
+            closed_by_peer_at: Cell::new(None),
             backoff_ms: Cell::new(PEER_BACKOFF_MS_MIN),
             has_connected_before: Cell::new(false),
             connect_failure: RefCell::default(),
@@ -194,6 +204,8 @@ impl Link {
                 let reason = self.exchange_frames(&channel, reader).await;
                 channel.stream().shutdown();
                 self.stalled_at.set(None);
+                self.last_progress.set(None);
+                self.transferring_since.set(None);
                 self.route.borrow_mut().on_closed(Instant::now());
                 reason
             }
@@ -318,13 +330,21 @@ impl Link {
             match reader.next().await {
                 Ok(frame) => {
                     self.last_progress_at.set(CoreInstant::now());
+                    self.transferring_since.set(None);
                     if let Err(violation) = self.on_response(frame) {
                         let counters = &self.dialer.local.counters;
                         counters.update(|counters| counters.protocol_errors += 1);
                         return violation.to_string();
                     }
                 }
-                Err(error) => return error.to_string(),
+                Err(error) => {
+                    if matches!(&error, ReadError::Io(cause) if cause.kind() == UnexpectedEof)
+                        && !self.route.borrow().is_in_doubt()
+                    {
+                        self.closed_by_peer_at.set(Some(Instant::now()));
+                    }
+                    return error.to_string();
+                }
             }
         }
     }
@@ -395,9 +415,7 @@ impl Link {
         // Votes and heartbeats are small, and a busy peer's kernel acknowledges them too.
         let is_watched = !pending.is_empty() && self.dialer.target.class != ConnectionClass::Votes;
         let progress = is_watched.then(|| stream.progress());
-        if progress == Some(TcpProgress::Transferring) {
-            self.last_progress_at.set(now);
-        }
+        self.record_progress(progress, now);
         let is_stalled =
             progress == Some(TcpProgress::Stalled) && self.dialer.local.repairs_links();
         if self.record_stall(is_stalled, now.real) {
@@ -417,6 +435,26 @@ impl Link {
             stream.shutdown();
         }
         false
+    }
+
+    fn record_progress(&self, progress: Option<TcpProgress>, now: CoreInstant) {
+        self.last_progress.set(progress);
+        if progress == Some(TcpProgress::Transferring) {
+            self.last_progress_at.set(now);
+            self.transferring_since.update(|since| since.or(Some(now)));
+        } else if !self.is_advancing() {
+            self.transferring_since.set(None);
+        }
+    }
+
+    pub(super) fn is_retransmitting(&self) -> bool {
+        self.last_progress.get() == Some(TcpProgress::Retransmitting)
+    }
+
+    /// Whether one transfer has kept all requests waiting for long.
+    pub(super) fn is_congested(&self) -> bool {
+        { self.transferring_since.get() }
+            .is_some_and(|since| since.elapsed() >= Duration::from_millis(OUTAGE_REPORT_MS))
     }
 
     /// Reports the start or end of a stall to the route. Returns whether to give up the connection. A direct one gets

@@ -37,7 +37,7 @@ pub(super) async fn keep_connected(shared: Rc<TransportState>) {
     }
 }
 
-fn voter_peers(shared: &TransportState) -> Vec<(u64, String)> {
+pub(super) fn voter_peers(shared: &TransportState) -> Vec<(u64, String)> {
     let serving = shared.handlers.borrow();
     let group = serving.as_ref().map(|serving| &serving.group);
     group.map(|group| group.voter_peers()).unwrap_or_default()

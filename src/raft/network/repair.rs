@@ -18,12 +18,13 @@ use super::CallError;
 use super::connection_class::{CALLS_FAIL, ConnectionClass};
 use super::dial::{Cause, LinkTarget};
 use super::link::Link;
+use super::preconnect::voter_peers;
 use super::transport::{Transport, TransportState};
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
     CALL_FAILURE_REPORT_VALID_MS, LINK_FAULT_REPORT_MS, LINK_IN_USE_MS, RELAYS_PROBED_MAX,
 };
-use crate::raft::peers::Peer;
+use crate::raft::peers::{Peer, RaftTransport};
 use crate::rt::{self, CoreInstant};
 
 #[derive(Default)]
@@ -65,6 +66,16 @@ impl Transport {
                     relay: None,
                 });
                 entry.relay = entry.relay.take().or(route.relay().cloned());
+            }
+        }
+        for (target, link) in self.0.links.borrow().iter() {
+            if target.class == ConnectionClass::NodeRpc && link.is_congested() {
+                let peer = target.address.clone();
+                faults.entry(peer.clone()).or_insert_with(|| LinkFault {
+                    peer,
+                    reason: "too slow: its calls wait behind a large request or reply".into(),
+                    relay: None,
+                });
             }
         }
         faults.into_values().collect()
@@ -145,7 +156,9 @@ impl TransportState {
 
     /// Starts the checks that are due. Called several times a second.
     pub(super) fn repair_links(self: &Rc<Self>, now: Instant) {
-        let (leader, links) = (self.update_leader_contact(now), self.links_in_doubt());
+        let leader = self.update_leader_contact(now);
+        let suspect = leader.and_then(|(id, _)| self.suspect_link_to_leader(id, now));
+        let links = self.links_in_doubt();
         if links.is_empty() || !self.local.repairs_links() {
             return;
         }
@@ -170,6 +183,9 @@ impl TransportState {
             if target.class == ConnectionClass::Entries {
                 // This link probes as it connects. The next request reports an error.
                 let _ = link.ensure_connected(now);
+                if is_connected && self.is_leader() {
+                    self.probe_other_voters(link, now);
+                }
                 continue;
             }
             // Evidence from a time without contact may be that of a partition which has healed.
@@ -183,12 +199,54 @@ impl TransportState {
                 let relays = match link.route.borrow().relay() {
                     // A relay that hangs closes nothing, and its kernel keeps acknowledging.
                     Some(relay) => vec![relay.clone()],
-                    None if observed_from.is_some() => pick_relays(&nodes, &links),
+                    None if observed_from.is_some() || suspect.as_ref() == Some(target) => {
+                        // A relay checks its own link to the destination, and a leader needs most voters' reports.
+                        let voters = match leader {
+                            Some((leader, _)) if leader == id => voter_peers(self),
+                            _ => Vec::new(),
+                        };
+                        let is_voter = |id| voters.iter().any(|(voter, _)| *voter == id);
+                        pick_relays(&nodes, &links, &target.address, is_voter)
+                    }
                     None => Vec::new(),
                 };
                 rt::spawn(self.clone().check_paths(link.clone(), relays));
             }
         }
+    }
+
+    /// While a leader's link to a running follower loses data, its other links may too. Without large entries that
+    /// would not show, and the follower would stay cut off although another leader could serve it.
+    fn probe_other_voters(self: &Rc<Self>, link: &Link, now: Instant) {
+        let mut route = link.route.borrow_mut();
+        let loses_data = route
+            .fault()
+            .is_some_and(|one| one.cause == Cause::DataLost);
+        if !loses_data || !route.start_check(now) {
+            return;
+        }
+        route.end_check(now);
+        drop(route);
+        let transport = Transport(self.clone());
+        for (id, address) in voter_peers(self) {
+            let voter = Peer { id, address };
+            if transport.can_replicate_to(&voter) {
+                transport.queue_probe(&voter);
+            }
+        }
+    }
+
+    /// Asks for a check of the link for calls to `leader` at its first retransmission, and returns its target. The other
+    /// followers then probe their links while this one stalls, instead of afterwards.
+    fn suspect_link_to_leader(&self, leader: u64, now: Instant) -> Option<LinkTarget> {
+        let links = self.links.borrow();
+        let (target, link) = links.iter().find(|(target, link)| {
+            target.class == ConnectionClass::NodeRpc
+                && link.is_retransmitting()
+                && self.other_nodes().get(&target.address) == Some(&leader)
+        })?;
+        link.route.borrow_mut().doubt(now);
+        Some(target.clone())
     }
 
     fn update_leader_contact(&self, now: Instant) -> Option<(u64, Instant)> {
@@ -271,8 +329,13 @@ impl TransportState {
     }
 }
 
-/// A random few of the `nodes` to which none of `links` has a fault.
-fn pick_relays(nodes: &BTreeMap<NodeAddress, u64>, links: &[Rc<Link>]) -> Vec<NodeAddress> {
+/// Of the `nodes` to which none of `links` has a fault: a random few, and those whose id `is_required`.
+fn pick_relays(
+    nodes: &BTreeMap<NodeAddress, u64>,
+    links: &[Rc<Link>],
+    destination: &NodeAddress,
+    is_required: impl Fn(u64) -> bool,
+) -> Vec<NodeAddress> {
     #[cfg(feature = "sim")]
     if rt::sim::has_bug(rt::sim::Bug::NoTunnels) {
         return Vec::new();
@@ -283,9 +346,11 @@ fn pick_relays(nodes: &BTreeMap<NodeAddress, u64>, links: &[Rc<Link>]) -> Vec<No
             .filter(|link| link.dialer.target.address == *address);
         links.any(|link| link.route.borrow().fault().is_some())
     };
-    let mut relays = Vec::from_iter(nodes.keys().filter(|one| !has_fault(one)).cloned());
+    let is_usable = |one: &&NodeAddress| *one != destination && !has_fault(one);
+    let mut relays = Vec::from_iter(nodes.keys().filter(is_usable).cloned());
     let first = rand::random::<u32>() as usize % relays.len().max(1);
     relays.rotate_left(first);
-    relays.truncate(RELAYS_PROBED_MAX);
+    let others = relays.split_off(RELAYS_PROBED_MAX.min(relays.len()));
+    relays.extend(others.into_iter().filter(|one| is_required(nodes[one])));
     relays
 }

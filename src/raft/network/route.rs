@@ -27,7 +27,7 @@ pub(super) struct Fault {
     pub observed_from: Instant,
     /// Since when the peer is known to run nevertheless.
     pub peer_alive_since: Option<Instant>,
-    cause: Cause,
+    pub cause: Cause,
 }
 
 impl Route {

@@ -372,6 +372,9 @@ impl Stream {
         };
         match is_busy(outgoing) || is_busy(incoming) {
             true => TcpProgress::Transferring,
+            false if outgoing.stalled_ms(incoming) >= LINK_STALL_MS / 3 => {
+                TcpProgress::Retransmitting
+            }
             false => TcpProgress::Quiet,
         }
     }

@@ -344,3 +344,36 @@ fn the_exit_of_a_node_disconnects_no_subscriber() {
         "[message news text]"
     );
 }
+
+#[test]
+fn a_leader_whose_links_lose_large_packets_one_after_the_other_is_replaced() {
+    let Some((cluster, [leader, one, other])) = start(&[]) else {
+        return;
+    };
+    let write = format!("SET key {}", large_value());
+    for follower in [other, one] {
+        cluster.network().drop_large_packets(leader, follower);
+        eventually("a large write through a follower", || {
+            cluster.try_run(one, &write) == Some(ok())
+        });
+        eventually("one end of the link is not ready", || {
+            !is_ready(&cluster, follower) || !is_ready(&cluster, leader)
+        });
+    }
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn a_leader_that_has_lost_one_follower_probes_its_idle_link_to_the_other() {
+    let Some((cluster, [leader, one, other])) = start(&[]) else {
+        return;
+    };
+    let write = format!("SET key {}", large_value());
+    cluster.network().drop_large_packets(leader, one);
+    assert_eq!(cluster.connect(leader).run(&write), ok());
+    eventually("the follower is not ready", || !is_ready(&cluster, one));
+    cluster.network().drop_large_packets(leader, other);
+    eventually("the follower serves again", || {
+        cluster.try_run(one, &write) == Some(ok())
+    });
+}

@@ -188,6 +188,10 @@ fn a_user_is_deleted_in_all_groups_after_a_large_script_on_a_slow_link() {
         let mut connection = cluster.connect(first);
         let load = ["SCRIPT", "LOAD", &format!("return 1 --{text}")];
         assert_eq!(connection.call(&load).unwrap().text().len(), 40);
+        // A forwarded command overtakes the script.
+        let mut other = cluster.connect(second);
+        assert_eq!(other.run(&format!("INCR {LOW_SLOT_TAG}")), integer(1));
+        assert!(cluster.network().delivered_bytes(first) < text.len());
         assert_eq!(connection.run("ACL DELUSER gone"), integer(1));
         await_reply(cluster, second, "ACL USERS", "[default]");
     });
@@ -208,6 +212,39 @@ fn a_large_batch_of_notifications_passes_a_slow_link() {
         assert_eq!(cluster.connect(first).run(&format!("SET {key} 1")), ok());
         assert!(format_reply(&subscriber.reply().unwrap()).contains(&key));
     });
+}
+
+#[test]
+fn the_verdict_names_a_slow_link_that_a_large_value_blocks() {
+    let Some((cluster, leaders)) = start(1) else {
+        return;
+    };
+    throttle(&cluster, 100_000);
+    let tag = if leaders[0] == 0 {
+        HIGH_SLOT_TAG
+    } else {
+        LOW_SLOT_TAG
+    };
+    cluster.try_run(0, &format!("SET {tag} {}", "x".repeat(6_000_000)));
+    await_status(&cluster, "its calls wait behind a large request or reply");
+    cluster.network().heal();
+    await_verdict(&cluster, 0, "healthy");
+}
+
+#[test]
+fn a_group_that_restarts_behind_a_cut_disconnects_the_subscribers_of_others() {
+    let Some((mut cluster, [first, second])) = start(1) else {
+        return;
+    };
+    let mut subscriber = cluster.connect(second);
+    subscriber.run("SUBSCRIBE news");
+    cluster.kill(first);
+    // Lets the FINs arrive.
+    std::thread::sleep(Duration::from_millis(200));
+    cluster.network().partition(first, second);
+    cluster.start(first, &[]);
+    await_reply(&cluster, first, "PUBLISH news text", ":0");
+    expect_disconnect(subscriber);
 }
 
 #[test]

@@ -43,6 +43,18 @@ pub(super) async fn break_leader(stage: &Stage, breakage: Breakage) -> Result<()
     }
 }
 
+/// Only one follower has large requests, so neither the leader nor the other follower notices the fault by itself.
+pub(super) async fn break_idle_leader(stage: &Stage) -> Result<(), String> {
+    for other in stage.followers.iter().chain(&stage.outsiders) {
+        Breakage::LargePackets.apply(stage.leader.number, other.number);
+    }
+    let deadline = within_s(2);
+    match serves_by(&stage.followers[0], deadline).await && Instant::now() < deadline {
+        true => Ok(()),
+        false => Err("the leader was not replaced in time".into()),
+    }
+}
+
 pub(super) async fn separate_leaders(stage: &Stage, breakage: Breakage) -> Result<(), String> {
     let (first, second) = (
         &stage.leader,
@@ -183,6 +195,11 @@ fn leader_that_cannot_work_is_replaced_within_two_seconds() {
         1,
         "was not replaced",
     );
+}
+
+#[test]
+fn leader_that_gets_no_large_request_is_replaced_within_two_seconds() {
+    expect(Scenario::IdleLeaderLinks, 1, |seen| !seen.has_kept_leader);
 }
 
 #[test]

@@ -71,6 +71,8 @@ enum Scenario {
     LeaderLinks(Breakage),
     /// The same for large packets, with a witness in place of one follower.
     LeaderLinksWithWitness,
+    /// The same without a witness, while only one follower has clients.
+    IdleLeaderLinks,
     /// The link between the leaders of two groups breaks, and is repaired later.
     LinkBetweenLeaders(Breakage),
     /// A follower gets all entries, but cannot call any node.
@@ -219,6 +221,7 @@ impl Scenario {
             Scenario::PopsAfterReturn => pops::delay_beyond_return(stage).await?,
             Scenario::ConsumerNodeKilled => pops::kill_consumer_node(stage).await?,
             Scenario::LeaderLinks(breakage) => links::break_leader(stage, breakage).await?,
+            Scenario::IdleLeaderLinks => links::break_idle_leader(stage).await?,
             Scenario::LeaderLinksWithWitness => {
                 links::break_leader(stage, Breakage::LargePackets).await?
             }
