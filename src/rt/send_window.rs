@@ -52,8 +52,10 @@ struct Estimate {
     late_rounds: u32,
     /// The number of consecutive rounds beyond [`OVERSHOOT_MAX`].
     overshoot_rounds: u32,
-    /// The link's own latency, if that has outgrown the highest target. The kernel's minimum takes minutes to follow.
+    /// The link's own latency, if that has outgrown the target. The kernel's minimum takes minutes to follow.
     round_trip_floor: Duration,
+    /// Whether a round that used the window has been timed.
+    is_measured: bool,
     round: Round,
 }
 
@@ -113,6 +115,7 @@ impl SendWindow {
             late_rounds: 0,
             overshoot_rounds: 0,
             round_trip_floor: Duration::ZERO,
+            is_measured: false,
             round: next_round,
         });
         estimate.update(state, next_round);
@@ -163,9 +166,15 @@ impl Estimate {
             }
             return;
         }
-        if self.round.is_late {
+        if self.round.is_late && !self.is_measured {
+            // The initial window is too small to cause that, on all but the slowest links.
+            self.round_trip_floor = latency.min(latency_max.div_f64(HEADROOM));
+            self.window_bytes = self.window_bytes.max(flight_bytes);
+            self.is_measured = true;
+        } else if self.round.is_late {
             self.late_rounds += 1;
         } else if latency <= target {
+            self.is_measured |= uses_window;
             self.late_rounds = 0;
             // The extra segment lets a small window catch up with those of other connections.
             self.window_bytes = (scaled_bytes as u64 + state.segment_bytes).max(self.window_bytes);
@@ -275,6 +284,7 @@ mod tests {
     fn a_saturated_link_is_used_fully_and_keeps_a_short_queue() {
         for (megabits_per_s, round_trip_ms, count) in [
             (2, 0, 1),
+            (2, 0, 2),
             (4, 0, 2),
             (10, 0, 4),
             (100, 1, 2),
@@ -300,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_longer_route_does_not_starve_the_connection() {
-        for (round_trip_ms, ramp_ms) in [(150, 5000), (210, 8000), (250, 5000), (600, 12_000)] {
+        for (round_trip_ms, ramp_ms) in [(150, 1500), (210, 8000), (250, 5000), (600, 12_000)] {
             let mut link = SharedLink::new(20, 0, 1);
             link.round_trip_us = 1000 * round_trip_ms;
             link.saturate(ramp_ms);
