@@ -139,6 +139,10 @@ impl Rpc {
         loop {
             let response = match *id == self.group.node_id() {
                 true => self.handle_outcome_query(&request[1..]),
+                // The call's own response may be on its way, and would be sent again.
+                false if *id == call.leader.0 && self.transport.is_transferring(address) => {
+                    Bytes::new()
+                }
                 false => {
                     { self.transport.call(address, request.clone()).await }.unwrap_or_default()
                 }

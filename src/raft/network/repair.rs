@@ -81,6 +81,15 @@ impl Transport {
         faults.into_values().collect()
     }
 
+    /// Whether a further call to `address` would wait behind a large request or reply that is advancing.
+    pub fn is_transferring(&self, address: &NodeAddress) -> bool {
+        let target = LinkTarget::for_calls(address, ConnectionClass::NodeRpc);
+        let links = self.0.links.borrow();
+        links
+            .get(&target)
+            .is_some_and(|link| link.is_transferring())
+    }
+
     /// The followers that receive this leader's heartbeats, but cannot call it directly.
     pub fn followers_unable_to_call(&self) -> Vec<u64> {
         let mut reports = self.0.local.call_failure_reports.borrow_mut();
@@ -98,20 +107,11 @@ impl Transport {
             return Ok(());
         }
         let target = self.target(to, ConnectionClass::Entries)?;
-        let link = self.0.links.borrow().get(&target).cloned();
-        let Some(link) = link.filter(|_| self.0.local.repairs_links()) else {
-            return Ok(());
-        };
-        let Some(reason) = link
-            .route
-            .borrow()
-            .fault()
-            .map(|fault| fault.reason.clone())
-        else {
+        let Some(reason) = self.0.replication_fault(&target) else {
             return Ok(());
         };
         let (now, class) = (CoreInstant::now(), ConnectionClass::Votes);
-        link.preconnect(now);
+        self.0.link(target.clone()).preconnect(now);
         self.0.link(LinkTarget { class, ..target }).preconnect(now);
         Err(CallError::NotSent(format!(
             "cannot replicate to node {}: {reason}",
@@ -121,6 +121,17 @@ impl Transport {
 }
 
 impl TransportState {
+    /// The fault of the link for log entries to the node that `target` names, whatever its class.
+    pub(super) fn replication_fault(&self, target: &LinkTarget) -> Option<String> {
+        let (class, links) = (ConnectionClass::Entries, self.links.borrow());
+        let link = links.get(&LinkTarget {
+            class,
+            ..target.clone()
+        })?;
+        let reason = link.route.borrow().fault()?.reason.clone();
+        self.local.repairs_links().then_some(reason)
+    }
+
     /// The ids of the cluster's other nodes, by address.
     pub(super) fn other_nodes(&self) -> BTreeMap<NodeAddress, u64> {
         let handlers = self.handlers.borrow();

@@ -15,7 +15,8 @@
 //!   heartbeat only resets the follower's election timer.
 //! - Leases, reads and quorum checks do not count the responses to these heartbeats (`peers::acks`). A response with a
 //!   higher vote stops the heartbeats.
-//! - Only members get them, and a node of another group rejects them.
+//! - Only members get them, and a node of another group rejects them. Like the core's own heartbeats, they are withheld
+//!   from a follower whose link for entries has a fault.
 //! - The thread sends for at most [`LEADER_BUSY_MS_MAX`] after the core's last keepalive, and only if the node was
 //!   leader then.
 
@@ -23,6 +24,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -73,8 +75,9 @@ impl Default for Keepalive {
 /// The last attempt to open a connection to one follower for the heartbeat thread.
 struct ConnectAttempt {
     started_at: Instant,
-    /// Its strong count is nonzero while the attempt is in progress or its connection is open.
-    liveness_token: Weak<()>,
+    /// Whether the follower gets no heartbeats. Its strong count is nonzero while the attempt is in progress or its
+    /// connection is open.
+    is_withheld: Weak<AtomicBool>,
 }
 
 impl HeartbeatRepeater {
@@ -99,15 +102,15 @@ impl HeartbeatRepeater {
         let mut connections = self.connect_attempts.borrow_mut();
         let connect_timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
         let is_current = |last: &ConnectAttempt| {
-            last.liveness_token.strong_count() > 0 || last.started_at.elapsed() < connect_timeout
+            last.is_withheld.strong_count() > 0 || last.started_at.elapsed() < connect_timeout
         };
         if connections.get(target).is_some_and(is_current) {
             return;
         }
-        let liveness_token = Arc::new(());
+        let is_withheld = Arc::default();
         let attempt = ConnectAttempt {
             started_at: Instant::now(),
-            liveness_token: Arc::downgrade(&liveness_token),
+            is_withheld: Arc::downgrade(&is_withheld),
         };
         connections.insert(target.clone(), attempt);
         drop(connections);
@@ -124,9 +127,19 @@ impl HeartbeatRepeater {
             {
                 shared
                     .repeater
-                    .add_connection(HeartbeatConnection::new(stream, liveness_token), period);
+                    .add_connection(HeartbeatConnection::new(stream, is_withheld), period);
             }
         });
+    }
+
+    fn set_withheld(&self, target: &LinkTarget, is_withheld: bool) {
+        let attempts = self.connect_attempts.borrow();
+        if let Some(flag) = attempts
+            .get(target)
+            .and_then(|one| one.is_withheld.upgrade())
+        {
+            flag.store(is_withheld, Ordering::Relaxed);
+        }
     }
 
     /// Passes a connection to the thread, and starts the thread if needed.
@@ -174,6 +187,7 @@ pub(super) async fn keepalive_loop(shared: Rc<TransportState>, heartbeat: Durati
             drop(connections);
             for follower in &followers {
                 repeater.ensure_connection(&shared, follower, period);
+                repeater.set_withheld(follower, shared.replication_fault(follower).is_some());
             }
         }
         rt::sleep(period).await;
@@ -217,7 +231,10 @@ fn heartbeat_loop(
             polled.is_ok()
         });
         if stalled_for >= period * 3 / 2 && outvoted != Some(vote) {
-            connections.retain_mut(|connection| connection.send_heartbeat(vote).is_ok());
+            connections.retain_mut(|connection| {
+                connection.is_withheld.load(Ordering::Relaxed)
+                    || connection.send_heartbeat(vote).is_ok()
+            });
         }
     }
 }
@@ -227,17 +244,20 @@ pub(super) struct HeartbeatConnection {
     stream: Box<dyn Duplex>,
     deframer: Deframer,
     heartbeats_sent: u64,
-    /// Tells the core that this connection is still open; see `ConnectAttempt`.
-    _liveness_token: Arc<()>,
+    /// Shared with the core's [`ConnectAttempt`].
+    is_withheld: Arc<AtomicBool>,
 }
 
 impl HeartbeatConnection {
-    pub(super) fn new(stream: Box<dyn Duplex>, liveness_token: Arc<()>) -> HeartbeatConnection {
+    pub(super) fn new(
+        stream: Box<dyn Duplex>,
+        is_withheld: Arc<AtomicBool>,
+    ) -> HeartbeatConnection {
         HeartbeatConnection {
             stream,
             deframer: Deframer::new(PEER_VOTE_BYTES_MAX),
             heartbeats_sent: 0,
-            _liveness_token: liveness_token,
+            is_withheld,
         }
     }
 
