@@ -225,11 +225,16 @@ impl RaftCore {
             return false;
         }
         let mut successors = self.group.progress().unwrap_or_default();
+        successors.retain(|member| member.is_voter);
+        let voter_count = successors.len() + 1;
         // A follower that is down, or gets no heartbeats, can neither report nor succeed.
         let is_recent = |at: Instant| at.elapsed() < self.group.lease();
-        successors.retain(|member| {
-            member.is_voter && !member.is_witness && member.last_acked.is_some_and(is_recent)
-        });
+        successors.retain(|member| member.last_acked.is_some_and(is_recent));
+        // A successor could not ask for this node's vote.
+        if successors.len() <= voter_count / 2 {
+            return false;
+        }
+        successors.retain(|member| !member.is_witness);
         let unable = successors
             .iter()
             .filter(|member| reports.contains(&member.id));
