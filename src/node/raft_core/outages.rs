@@ -32,7 +32,7 @@ enum Wait {
 pub struct Outages {
     /// For each wait in progress: a number that changes with any progress, and since when it has been the same.
     waits: RefCell<BTreeMap<Wait, (u64, u64)>>,
-    /// The unreachable groups from which no node is connected either.
+    /// The unreachable groups of which most voters are not connected either.
     silent_groups: RefCell<Vec<u16>>,
 }
 
@@ -135,12 +135,14 @@ impl RaftCore {
     }
 
     /// Returns whether another group has fallen silent. Even if its nodes have exited, they may be back behind a broken
-    /// link: with a quorum of their own, they would serve publishers.
+    /// link: with a quorum among them, they would serve publishers.
     fn update_silent_groups(&self, rpc: &Rpc) -> bool {
         let (outages, map) = (&self.health.outages, self.state_machine.group_map.borrow());
         let is_connected = |group: &u16| {
-            map.members()
-                .any(|(id, member)| id == *group && rpc.transport.is_connected(member.id))
+            let voters = map.members().filter(|(id, one)| id == group && one.voter);
+            let (connected, others): (Vec<_>, Vec<_>) =
+                voters.partition(|(_, one)| rpc.transport.is_connected(one.id));
+            !connected.is_empty() && connected.len() >= others.len()
         };
         let mut silent = outages.unreachable_groups();
         silent.retain(|group| !is_connected(group));

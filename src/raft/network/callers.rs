@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::connection_class::ConnectionClass;
-use super::dial::LinkTarget;
 use super::transport::Transport;
 use crate::base::address::NodeAddress;
 use crate::base::limits::{CALLER_LOST_MS, PEER_EXIT_MS};
@@ -79,15 +78,16 @@ impl Transport {
         nodes.into_keys().collect()
     }
 
-    /// Whether a node has closed this node's connection for calls at about the time `at`. A node of another group has
-    /// only one connection of its own, which its exit may reset.
+    /// Whether a node has closed one of this node's standing connections at about the time `at`. Under load, its exit
+    /// may reset all the connections that it has opened itself.
     fn has_exited(&self, address: &NodeAddress, at: Instant) -> bool {
         let links = self.0.links.borrow();
-        let link = links.get(&LinkTarget::for_calls(address, ConnectionClass::NodeRpc));
-        link.and_then(|link| link.closed_by_peer_at.get())
-            .is_some_and(|closed| {
-                closed.max(at) - closed.min(at) < Duration::from_millis(PEER_EXIT_MS)
-            })
+        let classes = [ConnectionClass::NodeRpc, ConnectionClass::Entries];
+        links
+            .iter()
+            .filter(|(target, _)| target.address == *address && classes.contains(&target.class))
+            .filter_map(|(_, link)| link.closed_by_peer_at.get())
+            .any(|closed| closed.max(at) - closed.min(at) < Duration::from_millis(PEER_EXIT_MS))
     }
 }
 
