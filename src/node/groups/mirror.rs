@@ -18,7 +18,7 @@ use crate::command::group_split;
 use crate::command::handover::BUMP_REVISION_ID;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
-use crate::raft::{PeerCall, response};
+use crate::raft::{CallError, PeerCall, response};
 use crate::rt::{self, net};
 
 use super::gossip::Gossip;
@@ -188,7 +188,12 @@ impl CatalogMirror {
             &self.node.rpc().transport,
             encoder(PeerCall::CatalogDifference),
         );
-        transport.call_on_move_connection(&leader, large).await.ok()
+        match transport.call_on_move_connection(&leader, large).await {
+            // A firewall may admit no new connections.
+            Err(CallError::NotSent(_)) => self.node.call_node_with_encoder(&leader, large).await,
+            response => response,
+        }
+        .ok()
     }
 
     /// Fetches and applies the first group's changes. Returns `None` unless this group's catalog has advanced.
