@@ -75,6 +75,11 @@ pub fn await_newest_version(cluster: &Cluster) {
     }
 }
 
+/// Followers open their connections for a failover within a second of the bootstrap.
+fn await_standing_connections() {
+    std::thread::sleep(Duration::from_secs(2));
+}
+
 pub fn expect_disconnect(mut connection: Connection) {
     let error = connection.reply().unwrap_err();
     assert!(
@@ -376,4 +381,67 @@ fn a_leader_that_has_lost_one_follower_probes_its_idle_link_to_the_other() {
     eventually("the follower serves again", || {
         cluster.try_run(one, &write) == Some(ok())
     });
+}
+
+#[test]
+fn a_leader_stays_if_no_successor_could_be_elected_without_its_vote() {
+    let Some((mut cluster, [leader, follower, dead])) = start(&LONG_TIMEOUT_ARGS) else {
+        return;
+    };
+    let term = cluster.raft_number(leader, "raft_term");
+    await_standing_connections();
+    cluster.kill(dead);
+    cluster
+        .network()
+        .block_port(follower, leader, cluster.peer_port(leader));
+    // The follower reports its failing calls long before this one times out.
+    assert_ne!(cluster.try_run(follower, "SET key value"), Some(ok()));
+    assert_eq!(cluster.connect(leader).run("SET key value"), ok());
+    assert_eq!(cluster.raft_number(leader, "raft_term"), term);
+}
+
+#[test]
+fn a_busy_leader_sends_no_heartbeats_to_a_follower_that_gets_no_entries() {
+    let Some((cluster, [leader, follower, _])) = start(&["--cores", "1"]) else {
+        return;
+    };
+    cluster.network().drop_large_packets(leader, follower);
+    let mut connection = cluster.connect(leader);
+    assert_eq!(connection.run(&format!("SET key {}", large_value())), ok());
+    let has_quorum = || cluster.raft_field(follower, "raft_has_quorum") == "1";
+    eventually("the follower has lost its leader", || !has_quorum());
+    assert_eq!(connection.run("DEBUG SLEEP 0.6"), ok());
+    assert!(!has_quorum());
+}
+
+#[test]
+fn a_leader_that_is_killed_with_unread_data_disconnects_no_subscriber() {
+    let timeouts = [
+        "--cluster-heartbeat-ms",
+        "150",
+        "--cluster-election-ms",
+        "5000",
+    ];
+    let Some((mut cluster, [leader, one, other])) = start(&timeouts) else {
+        return;
+    };
+    let [mut subscriber, mut writer] = [one; 2].map(|node| cluster.connect(node));
+    subscriber.run("SUBSCRIBE news");
+    await_standing_connections();
+    // The leader reads neither this follower's responses nor its request.
+    cluster.pause(one);
+    assert_eq!(cluster.connect(leader).run("SET key 1"), ok());
+    cluster.connect(leader).run("PUBLISH other text");
+    cluster.pause(leader);
+    cluster.resume(one);
+    writer.send(b"SET key 2\r\n").unwrap();
+    std::thread::sleep(Duration::from_millis(200));
+    cluster.kill(leader);
+    // Longer than it takes to notice a node whose connections were reset.
+    std::thread::sleep(Duration::from_secs(5));
+    cluster.connect(other).run("PUBLISH news text");
+    assert_eq!(
+        format_reply(&subscriber.reply().unwrap()),
+        "[message news text]"
+    );
 }

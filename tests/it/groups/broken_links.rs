@@ -266,3 +266,59 @@ fn large_keys_move_no_faster_than_the_rate() {
         started.elapsed()
     );
 }
+
+#[test]
+fn a_majority_that_restarts_behind_a_cut_disconnects_the_subscribers_of_other_groups() {
+    let Some((mut cluster, [first, _])) = start(3) else {
+        return;
+    };
+    let pair = &group_nodes(&cluster, 8192)[..2];
+    let mut subscriber = cluster.connect(first);
+    subscriber.run("SUBSCRIBE news");
+    pair.iter().for_each(|node| cluster.kill(*node));
+    // Lets the FINs arrive.
+    std::thread::sleep(Duration::from_millis(200));
+    for node in pair {
+        let others = (0..6).filter(|other| !pair.contains(other));
+        others.for_each(|other| cluster.network().partition(*node, other));
+        cluster.start(*node, &[]);
+    }
+    await_reply(&cluster, pair[0], "PUBLISH news text", ":0");
+    expect_disconnect(subscriber);
+}
+
+#[test]
+fn a_user_is_deleted_after_a_large_script_although_no_connection_can_be_opened() {
+    let Some((cluster, [first, second])) = start(1) else {
+        return;
+    };
+    await_reply(&cluster, first, "ACL SETUSER gone on >secret", "OK");
+    await_reply(&cluster, second, "AUTH gone secret", "OK");
+    cluster.network().set_all_links(LinkFaults {
+        drops_new_connections: true,
+        ..LinkFaults::default()
+    });
+    let mut connection = cluster.connect(first);
+    let load = [
+        "SCRIPT",
+        "LOAD",
+        &format!("return 1 --{}", "x".repeat(100_000)),
+    ];
+    assert_eq!(connection.call(&load).unwrap().text().len(), 40);
+    assert_eq!(connection.run("ACL DELUSER gone"), integer(1));
+    await_reply(&cluster, second, "ACL USERS", "[default]");
+}
+
+#[test]
+fn a_large_reply_passes_a_slow_link_only_once() {
+    expect_one_slow_transfer(|cluster, [first, second], text| {
+        assert_eq!(
+            cluster
+                .connect(first)
+                .run(&format!("SET {LOW_SLOT_TAG} {text}")),
+            ok()
+        );
+        // The reply may be a timeout.
+        cluster.try_run(second, &format!("GET {LOW_SLOT_TAG}"));
+    });
+}

@@ -88,6 +88,8 @@ pub struct LinkFaults {
     pub is_partitioned: bool,
     /// Packets to this TCP port are dropped.
     pub blocked_port: Option<u16>,
+    /// TCP's opening packets are dropped, so only existing connections work.
+    pub drops_new_connections: bool,
     /// Full-size packets are dropped, as with a wrong MTU.
     pub drops_large_packets: bool,
     /// The bandwidth in bytes per second. Packets queue for up to [`QUEUE_DELAY_MAX`], and are dropped beyond that.
@@ -273,6 +275,14 @@ fn destination_port(packet: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(*port))
 }
 
+/// Whether an IPv4 packet that carries TCP has the SYN flag.
+fn opens_connection(packet: &[u8]) -> bool {
+    let header_bytes = usize::from(packet[0] & 0xf) * 4;
+    packet
+        .get(header_bytes + 13)
+        .is_some_and(|flags| flags & 2 != 0)
+}
+
 /// Forwards packets between the devices.
 struct Switch {
     devices: Vec<File>,
@@ -340,6 +350,7 @@ impl Switch {
             .is_some_and(|port| destination_port(packet) == Some(port));
         let is_lost = faults.is_partitioned
             || is_blocked
+            || faults.drops_new_connections && opens_connection(packet)
             || faults.drops_large_packets && packet.len() > 1400
             || self.random_below(1000) < faults.packet_loss_permille;
         if is_lost || self.in_flight.len() >= DELAYED_PACKETS_MAX {
