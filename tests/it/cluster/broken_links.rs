@@ -76,7 +76,7 @@ pub fn await_newest_version(cluster: &Cluster) {
 }
 
 /// Followers open their connections for a failover within a second of the bootstrap.
-fn await_standing_connections() {
+fn await_preconnects() {
     std::thread::sleep(Duration::from_secs(2));
 }
 
@@ -389,7 +389,7 @@ fn a_leader_stays_if_no_successor_could_be_elected_without_its_vote() {
         return;
     };
     let term = cluster.raft_number(leader, "raft_term");
-    await_standing_connections();
+    await_preconnects();
     cluster.kill(dead);
     cluster
         .network()
@@ -427,7 +427,7 @@ fn a_leader_that_is_killed_with_unread_data_disconnects_no_subscriber() {
     };
     let [mut subscriber, mut writer] = [one; 2].map(|node| cluster.connect(node));
     subscriber.run("SUBSCRIBE news");
-    await_standing_connections();
+    await_preconnects();
     // The leader reads neither this follower's responses nor its request.
     cluster.pause(one);
     assert_eq!(cluster.connect(leader).run("SET key 1"), ok());
