@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::{FutureExt, LocalBoxFuture, join};
 use openraft::AsyncRuntime;
 
+use super::clock;
 use super::nodes::{member, wait_until};
 use super::{Lan, MemoryLog, MemoryVotes};
 use crate::base::error::Unavailable;
@@ -89,7 +90,7 @@ async fn start_voter(lan: &Rc<Lan>, id: u64) -> (Group, Rc<StallingApplier>) {
 
 #[test]
 fn a_follower_with_a_stalled_applier_still_acknowledges_entries_and_votes() {
-    Glommio::run(async {
+    clock::run(async {
         let lan = Lan::new();
         let nodes = [start_voter(&lan, 1).await, start_voter(&lan, 2).await];
         let leads = |group: &Group| group.is_leader() && group.has_quorum();
@@ -132,7 +133,7 @@ fn a_follower_with_a_stalled_applier_still_acknowledges_entries_and_votes() {
 
 #[test]
 fn a_backlog_beyond_the_prefetch_limit_is_applied_in_order_and_its_callers_are_answered() {
-    Glommio::run(async {
+    clock::run(async {
         let lan = Lan::new();
         let nodes = [start_voter(&lan, 1).await, start_voter(&lan, 2).await];
         let leads = |group: &Group| group.is_leader() && group.has_quorum();

@@ -2,17 +2,16 @@
 //! (snapshot).
 
 use bytes::Bytes;
-use openraft::AsyncRuntime;
 
 use super::Event;
+use super::clock;
 use super::nodes::{Cluster, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
 use crate::raft::Role;
-use crate::raft::runtime::Glommio;
 
 #[test]
 fn a_group_elects_a_leader_commits_and_fails_over() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old_leader = cluster.wait_for_leader(|_| true).await;
         old_leader
@@ -77,7 +76,7 @@ fn a_group_elects_a_leader_commits_and_fails_over() {
 
 #[test]
 fn a_node_that_needs_purged_entries_receives_the_checkpoint() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..10).await;
@@ -110,7 +109,7 @@ fn a_node_that_needs_purged_entries_receives_the_checkpoint() {
 
 #[test]
 fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         cluster.start_unjoined(4).await;
         let deposed = cluster.wait_for_leader(|_| true).await;
@@ -152,7 +151,7 @@ fn a_restarted_node_installs_a_checkpoint_that_conflicts_with_its_log() {
 
 #[test]
 fn a_full_cluster_restart_keeps_all_acknowledged_entries() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         propose(cluster.wait_for_leader(|_| true).await, 0..30).await;
         cluster.stop().await;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{FutureExt, LocalBoxFuture};
 
+use super::clock::ignore_stalls;
 use super::{Event, MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::{
     Architecture, Group, GroupOptions, Member, PeerAuthSettings, PeerHandler, Transport,
@@ -201,7 +202,7 @@ fn payloads(count: usize, bytes: usize) -> Vec<Bytes> {
 
 #[test]
 fn a_group_elects_a_leader_commits_and_fails_over_on_tcp() {
-    run_test(async {
+    run_test(ignore_stalls(async {
         let mut cluster = Cluster::start().await;
         let old_leader = cluster.wait_for_leader().await;
         cluster.propose(old_leader, payloads(300, 100)).await;
@@ -235,12 +236,12 @@ fn a_group_elects_a_leader_commits_and_fails_over_on_tcp() {
             );
         }
         cluster.stop().await;
-    });
+    }));
 }
 
 #[test]
 fn leadership_is_transferred_over_tcp() {
-    run_test(async {
+    run_test(ignore_stalls(async {
         let cluster = Cluster::start().await;
         let old_leader = cluster.wait_for_leader().await;
         cluster.propose(old_leader, payloads(5, 10)).await;
@@ -254,7 +255,7 @@ fn leadership_is_transferred_over_tcp() {
         cluster.propose(new_leader, payloads(5, 10)).await;
         cluster.wait_converged(10).await;
         cluster.stop().await;
-    });
+    }));
 }
 
 #[test]
@@ -383,7 +384,7 @@ impl Proxy {
 
 #[test]
 fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
-    run_test(async {
+    run_test(ignore_stalls(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader().await;
         let lagging = 1 + leader % 3;
@@ -418,5 +419,5 @@ fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
         cluster.propose(leader, payloads(3, 10)).await;
         cluster.wait_converged(123).await;
         cluster.stop().await;
-    });
+    }));
 }

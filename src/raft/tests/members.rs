@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures::future::{join, select};
 use openraft::AsyncRuntime;
 
+use super::clock;
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
@@ -25,7 +26,7 @@ fn member_ids(node: &Node) -> Vec<u64> {
 
 #[test]
 fn a_group_grows_from_one_node_to_three_and_shrinks_back_to_one() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::with_voters(1).await;
         propose(cluster.wait_for_leader(|_| true).await, 0..20).await;
         cluster.start_unjoined(2).await;
@@ -87,7 +88,7 @@ fn a_group_grows_from_one_node_to_three_and_shrinks_back_to_one() {
 
 #[test]
 fn heartbeats_are_sent_only_while_there_are_other_members() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::with_voters(1).await;
         cluster.wait_for_leader(|_| true).await;
         cluster.start_unjoined(2).await;
@@ -117,7 +118,7 @@ fn heartbeats_are_sent_only_while_there_are_other_members() {
 
 #[test]
 fn initialize_on_one_node_bootstraps_the_others() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::with_voters(0).await;
         for id in 1..=3 {
             cluster.start_unjoined(id).await;
@@ -142,7 +143,7 @@ fn initialize_on_one_node_bootstraps_the_others() {
 
 #[test]
 fn invalid_membership_changes_are_rejected_without_effect() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         let (me, other) = (leader.id, cluster.others(leader.id)[0]);
@@ -183,7 +184,7 @@ fn invalid_membership_changes_are_rejected_without_effect() {
 
 #[test]
 fn a_concurrent_membership_change_fails_as_busy() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         cluster.start_unjoined(4).await;
         let leader = cluster.wait_for_leader(|_| true).await;
@@ -204,7 +205,7 @@ fn a_concurrent_membership_change_fails_as_busy() {
 
 #[test]
 fn a_learner_is_promoted_only_once_it_has_caught_up() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         cluster.start_unjoined(4).await;
         let leader = cluster.wait_for_leader(|_| true).await;
@@ -243,7 +244,7 @@ fn a_learner_is_promoted_only_once_it_has_caught_up() {
 
 #[test]
 fn removing_the_leader_transfers_leadership_first() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
@@ -283,7 +284,7 @@ fn removing_the_leader_transfers_leadership_first() {
 
 #[test]
 fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
@@ -322,7 +323,7 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
 
 #[test]
 fn a_leadership_transfer_picks_the_most_caught_up_voter_and_loses_no_write() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         let (near, far) = (cluster.others(old.id)[0], cluster.others(old.id)[1]);
@@ -389,7 +390,7 @@ fn a_leadership_transfer_picks_the_most_caught_up_voter_and_loses_no_write() {
 /// A restarted node may be barred from voting for a while, even for itself. It cannot become leader during that time.
 #[test]
 fn a_leadership_transfer_waits_until_a_successor_may_vote() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         let others = cluster.others(old.id);
@@ -410,7 +411,7 @@ fn a_leadership_transfer_waits_until_a_successor_may_vote() {
 
 #[test]
 fn a_leadership_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         let isolated = cluster.others(leader.id)[0];
@@ -441,7 +442,7 @@ fn a_leadership_transfer_to_an_unreachable_voter_times_out_and_keeps_the_leader(
 
 #[test]
 fn a_member_that_moved_is_reached_at_its_new_address() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..5).await;
@@ -467,7 +468,7 @@ fn a_member_that_moved_is_reached_at_its_new_address() {
 
 #[test]
 fn the_next_leader_completes_an_abandoned_joint_configuration() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         cluster.start_unjoined(4).await;
         let old = cluster.wait_for_leader(|_| true).await;
@@ -529,7 +530,7 @@ fn the_next_leader_completes_an_abandoned_joint_configuration() {
 
 #[test]
 fn a_retried_membership_change_does_not_succeed_while_its_entry_is_uncommitted() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         cluster.start_unjoined(4).await;
         let old = cluster.wait_for_leader(|_| true).await;
@@ -561,7 +562,7 @@ fn a_retried_membership_change_does_not_succeed_while_its_entry_is_uncommitted()
 
 #[test]
 fn replace_member_is_atomic_and_rejected_for_a_member_moving_to_a_new_group() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         let group = &leader.group;

@@ -1,10 +1,11 @@
 //! Tests of Raft groups with in-memory logs, vote stores and appliers (state machines).
 //!
-//! The fixtures are `memory`, `applier`, `lan` (an in-process network with fault injection) and `nodes` (a cluster on
-//! that network). The other files are tests.
+//! The fixtures are `memory`, `applier`, `clock`, `lan` (an in-process network with fault injection) and `nodes` (a
+//! cluster on that network). The other files are tests.
 
 mod applier;
 mod back_pressure;
+mod clock;
 mod cluster;
 mod fast_path;
 mod lan;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use openraft::AsyncRuntime;
 
+use super::clock;
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, member, wait_until};
 use super::{Event, TestApplier};
@@ -301,7 +302,7 @@ fn random_faults_lose_no_acknowledged_write_and_apply_no_rejected_one() {
     let (first, end) = bounds.map_or((1, 4), |(first, end)| (bound(first), bound(end)));
     for seed in first..end {
         println!("seed {seed}");
-        Glommio::run(
+        clock::run(
             async move {
                 let mut nemesis = Nemesis::start(seed).await;
                 for _ in 0..STEPS_PER_SEED {

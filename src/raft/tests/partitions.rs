@@ -7,6 +7,7 @@ use futures::future::join_all;
 use openraft::{AsyncRuntime, ReadPolicy};
 
 use super::Event;
+use super::clock;
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, member, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
@@ -21,7 +22,7 @@ fn check_recent_leader_contact(group: &Group) -> Option<()> {
 
 #[test]
 fn a_deposed_leaders_proposal_stays_pending_then_fails_as_uncertain_once_truncated() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
@@ -53,7 +54,7 @@ fn a_deposed_leaders_proposal_stays_pending_then_fails_as_uncertain_once_truncat
 
 #[test]
 fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
@@ -88,7 +89,7 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
 
 #[test]
 fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..10).await;
@@ -130,7 +131,7 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
 
 #[test]
 fn a_lease_expires_before_another_leader_is_elected() {
-    Glommio::run(async {
+    clock::run(async {
         for _ in 0..5 {
             let cluster = Cluster::start().await;
             let old = cluster.wait_for_leader(|_| true).await;
@@ -155,7 +156,7 @@ fn a_lease_expires_before_another_leader_is_elected() {
 
 #[test]
 fn concurrent_reads_share_read_index_rounds() {
-    Glommio::run(async {
+    clock::run(async {
         // No timer of the group fires during this test.
         let cluster = Cluster::without_timeouts().await;
         let leader = cluster.wait_for_leader(|_| true).await;
@@ -181,7 +182,7 @@ fn concurrent_reads_share_read_index_rounds() {
 
 #[test]
 fn a_follower_that_has_applied_the_read_index_sees_all_acknowledged_writes() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         let follower = cluster.others(leader.id)[0];
@@ -219,7 +220,7 @@ fn a_follower_that_has_applied_the_read_index_sees_all_acknowledged_writes() {
 
 #[test]
 fn a_leader_that_can_send_but_not_receive_is_replaced() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..5).await;
@@ -236,7 +237,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
 
 #[test]
 fn a_partition_between_leader_and_one_follower_causes_no_election() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..5).await;
@@ -260,7 +261,7 @@ fn a_partition_between_leader_and_one_follower_causes_no_election() {
 
 #[test]
 fn a_lossy_and_slow_network_loses_no_acknowledged_write() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         cluster.wait_for_leader(|_| true).await;
         for from in 1..=3 {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use openraft::AsyncRuntime;
 
+use super::clock;
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, Node, payloads, propose, wait_until};
 use crate::base::error::Unavailable;
@@ -91,7 +92,7 @@ impl LateAckScenario {
 
 #[test]
 fn a_delayed_ack_from_before_an_election_does_not_confirm_a_read_on_the_old_leader() {
-    Glommio::run(async {
+    clock::run(async {
         let scenario = LateAckScenario::set_up().await;
         let cluster = &scenario.cluster;
         cluster.lan.isolate(scenario.leader);
@@ -112,7 +113,7 @@ fn a_delayed_ack_from_before_an_election_does_not_confirm_a_read_on_the_old_lead
 
 #[test]
 fn a_read_ignores_a_delayed_ack_and_waits_for_one_from_its_own_read_index_round() {
-    Glommio::run(async {
+    clock::run(async {
         let scenario = LateAckScenario::set_up().await;
         let cluster = &scenario.cluster;
         let delay = LEASE / 20;
@@ -144,7 +145,7 @@ fn a_read_ignores_a_delayed_ack_and_waits_for_one_from_its_own_read_index_round(
 /// is ignored if it is outdated or not from another voter.
 #[test]
 fn a_read_queries_only_as_many_voters_as_needed() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..3).await;
@@ -179,7 +180,7 @@ fn a_read_queries_only_as_many_voters_as_needed() {
 /// A voter stops confirming a leader once it has voted for another.
 #[test]
 fn a_voter_confirms_only_the_leader_that_it_last_voted_for() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let old = cluster.wait_for_leader(|_| true).await;
         propose(old, 0..3).await;

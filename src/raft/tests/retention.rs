@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use openraft::AsyncRuntime;
 
+use super::clock;
 use super::lan::{Lan, start_on_lan};
 use super::nodes::{Cluster, Node, member, propose, wait_until};
 use super::{MemoryLog, MemoryVotes, TestApplier};
@@ -58,7 +59,7 @@ fn new_storage() -> (Rc<MemoryLog>, Rc<MemoryVotes>) {
 
 #[test]
 fn a_stopped_group_is_freed_after_a_log_purge() {
-    Glommio::run(async {
+    clock::run(async {
         let lan = Lan::new();
         let (log, votes) = new_storage();
         let node = start_node(&lan, (1, 1), (&log, &votes)).await;
@@ -76,7 +77,7 @@ fn a_stopped_group_is_freed_after_a_log_purge() {
 
 #[test]
 fn a_leader_commits_during_a_purge_and_is_replaced_if_it_fails() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         let (finish, result) = futures::channel::oneshot::channel();
@@ -96,7 +97,7 @@ fn a_leader_commits_during_a_purge_and_is_replaced_if_it_fails() {
 
 #[test]
 fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
-    Glommio::run(async {
+    clock::run(async {
         let lan = Lan::new();
         let (first, second) = (new_storage(), new_storage());
         let leader = start_node(&lan, (1, 1), (&first.0, &first.1)).await;
@@ -122,7 +123,7 @@ fn a_stopped_group_is_freed_while_it_retains_log_for_a_follower() {
 
 #[test]
 fn a_group_stopped_while_it_abstains_from_voting_after_a_restart_is_freed() {
-    Glommio::run(async {
+    clock::run(async {
         let lan = Lan::new();
         let (log, votes) = new_storage();
         let node = start_node(&lan, (1, 2), (&log, &votes)).await;

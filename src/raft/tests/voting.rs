@@ -4,12 +4,13 @@ use std::time::Instant;
 
 use openraft::AsyncRuntime;
 
+use super::clock;
 use super::nodes::{Cluster, LEASE, payloads, propose, wait_until};
 use crate::raft::runtime::Glommio;
 
 #[test]
 fn an_abstaining_voter_replicates_but_grants_no_vote() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
@@ -40,7 +41,7 @@ fn an_abstaining_voter_replicates_but_grants_no_vote() {
 
 #[test]
 fn an_abstaining_voter_declines_a_leadership_transfer() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await;
         propose(leader, 0..10).await;
@@ -62,7 +63,7 @@ fn an_abstaining_voter_declines_a_leadership_transfer() {
 
 #[test]
 fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..50).await;
@@ -84,7 +85,7 @@ fn a_follower_that_lost_acknowledged_entries_gets_them_again() {
 
 #[test]
 fn a_node_that_lost_committed_entries_does_not_help_elect_a_lagging_node() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..20).await;
@@ -116,7 +117,7 @@ fn a_node_that_lost_committed_entries_does_not_help_elect_a_lagging_node() {
 
 #[test]
 fn a_restarted_follower_abstains_from_voting_for_one_lease_period() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..10).await;
@@ -136,7 +137,7 @@ fn a_restarted_follower_abstains_from_voting_for_one_lease_period() {
 
 #[test]
 fn the_node_with_the_longest_log_is_elected_after_all_nodes_lose_power() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::start().await;
         let leader = cluster.wait_for_leader(|_| true).await.id;
         propose(cluster.node(leader), 0..30).await;

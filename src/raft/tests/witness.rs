@@ -6,6 +6,7 @@ use openraft::AsyncRuntime;
 use openraft::raft::VoteRequest;
 
 use super::Event;
+use super::clock;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, wait_until};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{KIND_ID_ONLY, LogId, Vote};
@@ -36,7 +37,7 @@ async fn wait_converged(cluster: &Cluster, count: u64) {
 
 #[test]
 fn two_data_nodes_and_a_witness_survive_any_single_failure() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let mut count = 0;
         for _ in 0..3 {
@@ -68,7 +69,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
 
 #[test]
 fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
@@ -95,7 +96,7 @@ fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
 
 #[test]
 fn a_stopping_leader_waits_for_a_follower_that_lags_behind_the_witness() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         cluster.lan.isolate(follower.id);
@@ -116,7 +117,7 @@ fn a_stopping_leader_waits_for_a_follower_that_lags_behind_the_witness() {
 
 #[test]
 fn a_leadership_transfer_fails_when_the_old_leader_is_re_elected() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
@@ -155,7 +156,7 @@ fn a_leadership_transfer_fails_when_the_old_leader_is_re_elected() {
 
 #[test]
 fn a_leader_is_re_elected_if_its_transfer_target_becomes_unreachable() {
-    Glommio::run(async {
+    clock::run(async {
         let cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
         propose(leader, 0..5).await;
@@ -181,7 +182,7 @@ fn a_leader_is_re_elected_if_its_transfer_target_becomes_unreachable() {
 
 #[test]
 fn witnesses_cannot_lead_or_outnumber_data_voters() {
-    Glommio::run(async {
+    clock::run(async {
         let mut cluster = Cluster::with_members(&two_data_nodes_and_witness()).await;
         cluster.start_unjoined(4).await;
         let (leader, follower) = wait_for_leader_and_follower(&cluster).await;
@@ -231,7 +232,7 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
 
 #[test]
 fn commits_continue_when_a_minority_zone_is_lost() {
-    Glommio::run(async {
+    clock::run(async {
         let zones = (1..=3).map(|id| Member {
             zone: if id == 3 { "small" } else { "large" }.to_string(),
             ..member(id)
