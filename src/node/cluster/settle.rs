@@ -2,8 +2,8 @@
 //! members of that leader's group until one knows the outcome (`order::outcomes`).
 //!
 //! A `CallOutcome` request (27) has the id of the node that is asked (u64), the id of the leader that the call was sent
-//! to (u64), and the call's id (`order::call_id`). It is a fence: once the leader has received it, the call can no
-//! longer arrive there. The response starts with a status:
+//! to (u64), the call's id (`order::call_id`), and optionally a byte that is 1 to omit a large response. It is a fence:
+//! once the leader has received it, the call can no longer arrive there. The response starts with a status:
 //!
 //! | first byte | meaning |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | 1 | the call has had no effect, and never will |
 //! | 2 | this node cannot tell |
 //! | 4 | undecided; flags follow (u8: 1 if the node sees a quorum, 2 if it runs a long script) |
+//! | 5 | the call has run; its response is large, and omitted |
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -22,7 +23,8 @@ use futures::future::{Either, pending, select, select_all};
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, NO_QUORUM_MS_MIN, SETTLE_AFTER_MS, SETTLE_POLL_MS_MAX, SETTLE_POLL_MS_MIN,
+    BATCH_TIMEOUT_MS, NO_QUORUM_MS_MIN, SETTLE_AFTER_MS, SETTLE_LARGE_RESPONSE_BYTES,
+    SETTLE_POLL_MS_MAX, SETTLE_POLL_MS_MIN,
 };
 use crate::base::payload::Payload;
 use crate::command::lua;
@@ -39,6 +41,11 @@ use crate::rt::{self, net};
 use super::rpc::Rpc;
 
 const STATUS_PENDING: u8 = 4;
+const STATUS_OMITTED: u8 = 5;
+
+/// How often the leader omits a large response before it is asked to send it again. The original precedes the second
+/// omission on the same connection, so it is lost if it has not arrived by then. The first omission may overtake it.
+const OMISSIONS_BEFORE_RESEND: u32 = 2;
 
 const FLAG_HAS_QUORUM: u8 = 1;
 const FLAG_RUNS_SCRIPT: u8 = 2;
@@ -135,16 +142,14 @@ impl Rpc {
         request.put_u64_le(*id);
         request.put_u64_le(call.leader.0);
         call.id.encode(&mut request);
-        let (request, mut pause_ms) = (Bytes::from(request), SETTLE_POLL_MS_MIN);
+        let (mut pause_ms, mut omissions) = (SETTLE_POLL_MS_MIN, 0);
         loop {
+            let omits_large = *id == call.leader.0 && omissions < OMISSIONS_BEFORE_RESEND;
             let response = match *id == self.group.node_id() {
                 true => self.handle_outcome_query(&request[1..]),
-                // The call's own response may be on its way, and would be sent again.
-                false if *id == call.leader.0 && self.transport.is_transferring(address) => {
-                    Bytes::new()
-                }
                 false => {
-                    { self.transport.call(address, request.clone()).await }.unwrap_or_default()
+                    let request = Bytes::from([&request[..], &[omits_large.into()]].concat());
+                    { self.transport.call(address, request).await }.unwrap_or_default()
                 }
             };
             match response[..] {
@@ -154,6 +159,7 @@ impl Rpc {
                 }
                 [STATUS_REFUSED] => return Outcome::Refused,
                 [STATUS_PENDING, flags] => signs.record(flags, *id == call.leader.0),
+                [STATUS_OMITTED] => omissions += 1,
                 _ => {}
             }
             rt::sleep(Duration::from_millis(pause_ms)).await;
@@ -170,6 +176,7 @@ impl Rpc {
         let Some(((node, leader), id)) = decode() else {
             return error("truncated request");
         };
+        let omits_large = request.read_u8() == Some(1);
         // A witness applies entries without their commands.
         if node != self.group.node_id() || self.group.is_witness() {
             return Bytes::from_static(&[STATUS_UNKNOWN]);
@@ -178,6 +185,11 @@ impl Rpc {
         let status = self.group.status();
         let is_fenced = node == leader && status.is_leader && status.term == id.term;
         match self.sequencer.call_outcome(id, leader, is_fenced) {
+            CallOutcome::Replied(response)
+                if omits_large && response.len() >= SETTLE_LARGE_RESPONSE_BYTES =>
+            {
+                Bytes::from_static(&[STATUS_OMITTED])
+            }
             CallOutcome::Replied(response) => [&[OK], &response[..]].concat().into(),
             CallOutcome::NotLogged => Bytes::from_static(&[STATUS_REFUSED]),
             CallOutcome::Unknown => Bytes::from_static(&[STATUS_UNKNOWN]),

@@ -194,6 +194,7 @@ impl Forwarding {
                 call.id,
                 outcome,
                 &forwarding.node.map(),
+                clock::monotonic_ms(),
             );
             forwarding.node.wake_event_loop();
             if let Some(backoff_ms) = backoff_ms {

@@ -149,6 +149,7 @@ impl Harness {
             id,
             Outcome::Done(RemoteReplies { index: 7, replies }),
             &self.map,
+            self.now_ms,
         );
     }
 
@@ -180,7 +181,7 @@ fn forwarded_call_in_flight_blocks_only_the_connections_with_commands_in_it() {
     assert_eq!(harness.take_calls().1, ["0:D", "100:C"]);
     harness
         .forwarder
-        .on_call_done(first[0], Outcome::Refused, &harness.map);
+        .on_call_done(first[0], Outcome::Refused, &harness.map, harness.now_ms);
     assert_eq!(harness.take_calls().1, ["100:AB"]);
 }
 
@@ -254,6 +255,26 @@ fn only_forwarded_reads_are_retried_when_the_target_leader_changes() {
 }
 
 #[test]
+fn a_read_that_has_timed_out_is_not_sent_to_the_same_leader_again() {
+    for (leader, waited_ms, is_retried) in [
+        (2, NO_QUORUM_TIMEOUT_MS, true),
+        (2, NO_QUORUM_TIMEOUT_MS + 1, false),
+        (4, NO_QUORUM_TIMEOUT_MS + 1, true),
+    ] {
+        let mut harness = Harness::new();
+        harness.push(1, 200, "a");
+        let (calls, _) = harness.take_calls();
+        harness.map.merge(group_led_by(100..16384, leader, 0));
+        harness.now_ms += waited_ms;
+        harness
+            .forwarder
+            .on_call_done(calls[0], Outcome::Unknown, &harness.map, harness.now_ms);
+        assert_eq!(harness.take_calls().0.len(), usize::from(is_retried));
+        assert_eq!(harness.take_replies().len(), usize::from(!is_retried));
+    }
+}
+
+#[test]
 fn commands_for_a_leaderless_group_time_out_or_are_redirected_to_its_next_leader() {
     let mut harness = Harness::new();
     harness.map.invalidate_leader(100, 2);
@@ -289,7 +310,7 @@ fn queued_command_times_out_even_if_no_timer_tick_occurs_during_a_leader_lookup(
             for id in calls {
                 harness
                     .forwarder
-                    .on_call_done(id, Outcome::Refused, &harness.map);
+                    .on_call_done(id, Outcome::Refused, &harness.map, harness.now_ms);
             }
             calls = harness.take_calls().0;
         }

@@ -47,7 +47,6 @@ pub(super) struct Link {
     /// time, a response that a busy event loop has not read yet would count as a timeout.
     last_request_at: Cell<CoreInstant>,
     last_progress_at: Cell<CoreInstant>,
-    last_response_at: Cell<CoreInstant>,
     /// When the connection was first seen to be stalled, if it still is.
     stalled_at: Cell<Option<Instant>>,
     /// What the kernel reported at the last check, if requests were pending.
@@ -101,7 +100,6 @@ impl Link {
             next_request_id: Cell::new(1),
             last_request_at: Cell::new(CoreInstant::now()),
             last_progress_at: Cell::new(CoreInstant::now()),
-            last_response_at: Cell::new(CoreInstant::now()),
             stalled_at: Cell::new(None),
             last_progress: Cell::new(None),
             transferring_since: Cell::new(None),
@@ -332,7 +330,6 @@ impl Link {
             match reader.next().await {
                 Ok(frame) => {
                     self.last_progress_at.set(CoreInstant::now());
-                    self.last_response_at.set(self.last_progress_at.get());
                     self.transferring_since.set(None);
                     if let Err(violation) = self.on_response(frame) {
                         let counters = &self.dialer.local.counters;
@@ -452,15 +449,6 @@ impl Link {
 
     pub(super) fn is_retransmitting(&self) -> bool {
         self.last_progress.get() == Some(TcpProgress::Retransmitting)
-    }
-
-    /// Whether bytes are moving, but have completed no response for a while.
-    pub(super) fn is_transferring(&self) -> bool {
-        let LinkState::Up(stream, _) = &*self.state.borrow() else {
-            return false;
-        };
-        self.last_response_at.get().elapsed() > Duration::from_millis(PEER_TIMEOUT_CHECK_MS)
-            && stream.progress() == TcpProgress::Transferring
     }
 
     /// Whether one transfer has kept all requests waiting for long.

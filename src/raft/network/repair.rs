@@ -81,15 +81,6 @@ impl Transport {
         faults.into_values().collect()
     }
 
-    /// Whether a further call to `address` would wait behind a large request or reply that is advancing.
-    pub fn is_transferring(&self, address: &NodeAddress) -> bool {
-        let target = LinkTarget::for_calls(address, ConnectionClass::NodeRpc);
-        let links = self.0.links.borrow();
-        links
-            .get(&target)
-            .is_some_and(|link| link.is_transferring())
-    }
-
     /// The followers that receive this leader's heartbeats, but cannot call it directly.
     pub fn followers_unable_to_call(&self) -> Vec<u64> {
         let mut reports = self.0.local.call_failure_reports.borrow_mut();

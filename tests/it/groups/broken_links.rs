@@ -322,3 +322,21 @@ fn a_large_reply_passes_a_slow_link_only_once() {
         cluster.try_run(second, &format!("GET {LOW_SLOT_TAG}"));
     });
 }
+
+#[test]
+fn a_large_reply_that_is_lost_with_its_connection_is_sent_again() {
+    let Some((cluster, [first, second])) = start(1) else {
+        return;
+    };
+    fill_low_slot(&cluster, first, 1, 100_000);
+    let mut connection = cluster.connect(second);
+    assert_eq!(connection.run("CONFIG SET no-quorum-timeout 60000"), ok());
+    await_reply(&cluster, second, &format!("EXISTS {LOW_SLOT_TAG}0"), ":1");
+    cluster.network().partition_one_way(first, second);
+    let request = format!("GETDEL {LOW_SLOT_TAG}0\r\n");
+    connection.send(request.as_bytes()).unwrap();
+    // Longer than a connection lasts without acknowledgements.
+    std::thread::sleep(Duration::from_secs(4));
+    cluster.network().heal();
+    assert_eq!(connection.reply().unwrap().text(), "v".repeat(100_000));
+}
