@@ -31,8 +31,8 @@ pub const SETTLE_AFTER_MS: u64 = 250;
 pub const SETTLE_POLL_MS_MIN: u64 = 4;
 pub const SETTLE_POLL_MS_MAX: u64 = 40;
 
-/// From this size on, the leader repeats a call's response only once the original is known to be lost. That takes two
-/// more round trips, but a second copy would block a slow link.
+/// From this size on, the leader repeats a call's response only once the original is known to be lost. That may take
+/// two more round trips, but a second copy would block a slow link.
 pub const SETTLE_LARGE_RESPONSE_BYTES: usize = 16 * 1024;
 
 /// The maximum size of the replies that a node keeps for other nodes whose response may have been lost. Those of one

@@ -43,8 +43,9 @@ use super::rpc::Rpc;
 const STATUS_PENDING: u8 = 4;
 const STATUS_OMITTED: u8 = 5;
 
-/// How often the leader omits a large response before it is asked to send it again. The original precedes the second
-/// omission on the same connection, so it is lost if it has not arrived by then. The first omission may overtake it.
+/// How often the leader omits a large response before it is asked to send it again, unless the call's connection fails.
+/// The original precedes the second omission on that connection, so it is lost if it has not arrived by then. The first
+/// omission may overtake it.
 const OMISSIONS_BEFORE_RESEND: u32 = 2;
 
 const FLAG_HAS_QUORUM: u8 = 1;
@@ -104,10 +105,12 @@ impl Rpc {
             Some(outcome) => return outcome,
             None => false,
         };
+        let omissions_left = Cell::new(OMISSIONS_BEFORE_RESEND);
         let late = pin!(async {
             if !has_failed && let outcome @ (Outcome::Done(_) | Outcome::Refused) = response.await {
                 return outcome;
             }
+            omissions_left.set(0);
             pending().await
         });
         let mut members = members();
@@ -120,7 +123,7 @@ impl Rpc {
         };
         let polls = members
             .iter()
-            .map(|member| Box::pin(self.poll_member(&call, member, &signs)));
+            .map(|member| Box::pin(self.poll_member(&call, member, &signs, &omissions_left)));
         let setting = || self.sequencer.no_quorum_timeout();
         let timeout = pin!(wait_for_timeout(call.since_ms, &signs, setting, is_wanted));
         match select(late, select(select_all(polls), timeout)).await {
@@ -137,14 +140,15 @@ impl Rpc {
         call: &SentCall,
         (id, address): &(u64, NodeAddress),
         signs: &SignsOfProgress,
+        omissions_left: &Cell<u32>,
     ) -> Outcome<RemoteReplies> {
         let mut request = vec![PeerCall::CallOutcome as u8];
         request.put_u64_le(*id);
         request.put_u64_le(call.leader.0);
         call.id.encode(&mut request);
-        let (mut pause_ms, mut omissions) = (SETTLE_POLL_MS_MIN, 0);
+        let mut pause_ms = SETTLE_POLL_MS_MIN;
         loop {
-            let omits_large = *id == call.leader.0 && omissions < OMISSIONS_BEFORE_RESEND;
+            let omits_large = *id == call.leader.0 && omissions_left.get() > 0;
             let response = match *id == self.group.node_id() {
                 true => self.handle_outcome_query(&request[1..]),
                 false => {
@@ -159,7 +163,10 @@ impl Rpc {
                 }
                 [STATUS_REFUSED] => return Outcome::Refused,
                 [STATUS_PENDING, flags] => signs.record(flags, *id == call.leader.0),
-                [STATUS_OMITTED] => omissions += 1,
+                [STATUS_OMITTED] => {
+                    signs.record(FLAG_HAS_QUORUM, true);
+                    omissions_left.update(|left| left.saturating_sub(1));
+                }
                 _ => {}
             }
             rt::sleep(Duration::from_millis(pause_ms)).await;

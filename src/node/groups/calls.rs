@@ -194,7 +194,6 @@ impl Forwarding {
                 call.id,
                 outcome,
                 &forwarding.node.map(),
-                clock::monotonic_ms(),
             );
             forwarding.node.wake_event_loop();
             if let Some(backoff_ms) = backoff_ms {
@@ -246,12 +245,14 @@ impl Forwarding {
         if let Some(id) = id {
             let (revision, is_unsupported, has_responded) =
                 (Cell::new(None), Cell::new(false), Cell::new(false));
+            let has_ended = Cell::new(false);
             let direct = async {
                 // The transport also rejects a request whose response is too large, after it has run.
                 let response = response.await.map_err(|error| match error {
                     CallError::Refused(reason) => CallError::NoResponse(reason),
                     other => other,
                 });
+                has_ended.set(true);
                 has_responded.set(!matches!(response, Err(CallError::NoResponse(_))));
                 is_unsupported.set(response.as_ref().is_ok_and(|bytes| *bytes == unsupported()));
                 if is_unsupported.get() {
@@ -277,6 +278,12 @@ impl Forwarding {
             if !is_unsupported.get() {
                 if !has_responded.get() {
                     self.find_leader_again(call).await;
+                }
+                if !has_ended.get() && matches!(outcome, Outcome::Unknown) {
+                    let (map, now_ms) = (self.node.map(), clock::monotonic_ms());
+                    self.forwarder
+                        .borrow_mut()
+                        .abandon_call(call.id, &map, now_ms);
                 }
                 return (outcome, revision.get());
             }

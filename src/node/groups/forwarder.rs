@@ -489,13 +489,28 @@ impl Forwarder {
         id: u64,
         outcome: Outcome<RemoteReplies>,
         map: &GroupMap,
-        now_ms: u64,
     ) -> Option<u64> {
-        let is_lost = matches!(outcome, Outcome::Unknown);
-        let has_successor = |target: &CallTarget| {
-            map.leader(target.group)
-                .is_some_and(|one| one.id != target.leader)
-        };
+        self.finish_call(id, outcome, map, |_, _| true)
+    }
+
+    /// Gives up a call whose connection has not failed. Its response may be large and still arriving, so a read that
+    /// has timed out is not sent to the same leader again.
+    pub fn abandon_call(&mut self, id: u64, map: &GroupMap, now_ms: u64) {
+        let timeout = self.timeout;
+        self.finish_call(id, Outcome::Unknown, map, |target, item| {
+            let leader = map.leader(target.group);
+            !item.has_timed_out(timeout, now_ms)
+                || leader.is_some_and(|one| one.id != target.leader)
+        });
+    }
+
+    fn finish_call(
+        &mut self,
+        id: u64,
+        outcome: Outcome<RemoteReplies>,
+        map: &GroupMap,
+        may_retry: impl Fn(&CallTarget, &QueuedCommand) -> bool,
+    ) -> Option<u64> {
         let (mut retries, mut locked, mut has_timed_out) = (Vec::new(), Vec::new(), false);
         let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
             let caller = item.forwarded_command.caller;
@@ -510,12 +525,7 @@ impl Forwarder {
                     write_position: (!caller.is_read).then_some((target.group, index)),
                     ..ForwardedCommandReply::new(caller, std::mem::take(reply))
                 }),
-                // The same leader's reply may be large and still arriving, and a retry would send it again.
-                ItemResult::Retry
-                    if is_lost
-                        && !has_successor(target)
-                        && item.has_timed_out(self.timeout, now_ms) =>
-                {
+                ItemResult::Retry if !may_retry(target, &item) => {
                     has_timed_out = true;
                     self.replies.push(item.into_refusal(target.group, map));
                 }
@@ -586,7 +596,7 @@ impl Forwarder {
         self.last_tick_ms = now_ms;
         let is_deposed = |target: &CallTarget| leader_of(target.group) != Some(target.leader);
         for id in self.sender.overdue_calls(is_deposed, now_ms) {
-            self.on_call_done(id, Outcome::Unknown, map, now_ms);
+            self.on_call_done(id, Outcome::Unknown, map);
         }
         for (id, queue) in &mut self.queues {
             queue.expire((*id, map), self.timeout, now_ms, &mut self.replies);

@@ -149,7 +149,6 @@ impl Harness {
             id,
             Outcome::Done(RemoteReplies { index: 7, replies }),
             &self.map,
-            self.now_ms,
         );
     }
 
@@ -181,7 +180,7 @@ fn forwarded_call_in_flight_blocks_only_the_connections_with_commands_in_it() {
     assert_eq!(harness.take_calls().1, ["0:D", "100:C"]);
     harness
         .forwarder
-        .on_call_done(first[0], Outcome::Refused, &harness.map, harness.now_ms);
+        .on_call_done(first[0], Outcome::Refused, &harness.map);
     assert_eq!(harness.take_calls().1, ["100:AB"]);
 }
 
@@ -255,7 +254,7 @@ fn only_forwarded_reads_are_retried_when_the_target_leader_changes() {
 }
 
 #[test]
-fn a_read_that_has_timed_out_is_not_sent_to_the_same_leader_again() {
+fn an_abandoned_read_that_has_timed_out_is_not_sent_to_the_same_leader_again() {
     for (leader, waited_ms, is_retried) in [
         (2, NO_QUORUM_TIMEOUT_MS, true),
         (2, NO_QUORUM_TIMEOUT_MS + 1, false),
@@ -268,7 +267,7 @@ fn a_read_that_has_timed_out_is_not_sent_to_the_same_leader_again() {
         harness.now_ms += waited_ms;
         harness
             .forwarder
-            .on_call_done(calls[0], Outcome::Unknown, &harness.map, harness.now_ms);
+            .abandon_call(calls[0], &harness.map, harness.now_ms);
         assert_eq!(harness.take_calls().0.len(), usize::from(is_retried));
         assert_eq!(harness.take_replies().len(), usize::from(!is_retried));
     }
@@ -310,7 +309,7 @@ fn queued_command_times_out_even_if_no_timer_tick_occurs_during_a_leader_lookup(
             for id in calls {
                 harness
                     .forwarder
-                    .on_call_done(id, Outcome::Refused, &harness.map, harness.now_ms);
+                    .on_call_done(id, Outcome::Refused, &harness.map);
             }
             calls = harness.take_calls().0;
         }

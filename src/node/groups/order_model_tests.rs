@@ -285,9 +285,7 @@ impl Model {
         if !self.responses.is_empty() {
             let index = self.random_below(self.responses.len());
             let (call, outcome) = self.responses.swap_remove(index);
-            let backoff = self
-                .forwarder
-                .on_call_done(call, outcome, &self.map, self.now_ms);
+            let backoff = self.forwarder.on_call_done(call, outcome, &self.map);
             self.lock_backoffs.extend(backoff.map(|_| call));
         }
     }
