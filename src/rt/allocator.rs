@@ -3,10 +3,10 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering::Relaxed};
 
 use super::discard::discard;
-use super::memory::round_up_to_size_class;
+use super::memory::{round_up_to_size_class, wasted_bytes};
 
 /// A thread adds its local byte count to [`ALLOCATED_BYTES`] once that count reaches this magnitude.
 const FLUSH_THRESHOLD_BYTES: isize = 32 * 1024;
@@ -96,6 +96,12 @@ static HOOKS: OnceLock<AllocatorHooks> = OnceLock::new();
 /// The memory usage above which huge pages are worth their overhead.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
+/// Huge pages are used only while less than this fraction of the memory in use is resident but free. The kernel fills
+/// the holes of a sparse range to make it a huge page, which undoes the release of that memory.
+const HUGE_PAGES_WASTE_DIVISOR: u64 = 16;
+
+static ARE_HUGE_PAGES_ENABLED: AtomicBool = AtomicBool::new(false);
+
 /// The amount of memory that must have been freed before calling [`AllocatorHooks::collect`] is worthwhile.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 
@@ -105,23 +111,19 @@ thread_local! {
 }
 
 impl AllocatorHooks {
-    /// Installs the hooks. Call once, at process start. Also disables transparent huge pages until memory usage is
-    /// high, because small datasets would mostly waste them.
+    /// Installs the hooks. Call once, at the start of a process that has transparent huge pages disabled.
     pub fn install(self) {
-        if HOOKS.set(self).is_ok() {
-            set_huge_pages_disabled(true);
-        }
+        HOOKS.get_or_init(|| self);
     }
 }
 
 /// Whether [`AllocatorHooks::install`] was called, as it is in the server binary.
-pub(super) fn has_hooks() -> bool {
+pub fn has_hooks() -> bool {
     HOOKS.get().is_some()
 }
 
-/// Releases memory once usage has fallen by a quarter, and enables huge pages once usage is high. Each core calls it
-/// about ten times a second. O(1), or O(the thread's pages) when it collects. A background thread returns the memory to
-/// the OS.
+/// Releases memory once usage has fallen by a quarter. Each core calls it about ten times a second. O(1), or O(the
+/// thread's pages) when it collects. A background thread returns the memory to the OS.
 pub fn run_periodic_maintenance() {
     let Some(hooks) = HOOKS.get() else { return };
     let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER_BYTES.get());
@@ -133,8 +135,17 @@ pub fn run_periodic_maintenance() {
     } else {
         HIGH_WATER_BYTES.set(high.max(now));
     }
-    if now > HUGE_PAGES_BYTES_MIN && high <= HUGE_PAGES_BYTES_MIN {
-        set_huge_pages_disabled(false);
+}
+
+/// Lets the kernel make new huge pages only if that `is_allowed`, usage is high, and little memory is wasted. One core
+/// calls it about ten times a second.
+pub fn adjust_huge_pages(is_allowed: bool) {
+    let used = allocated_bytes().unwrap_or(0);
+    let is_wanted = is_allowed
+        && used > HUGE_PAGES_BYTES_MIN
+        && wasted_bytes() < used / HUGE_PAGES_WASTE_DIVISOR;
+    if has_hooks() && ARE_HUGE_PAGES_ENABLED.swap(is_wanted, Relaxed) != is_wanted {
+        set_huge_pages_disabled(!is_wanted);
     }
 }
 

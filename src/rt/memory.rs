@@ -115,10 +115,8 @@ pub fn peak_used_bytes() -> u64 {
 /// Samples allocated and resident memory for [`peak_used_bytes`] and [`fragmented_bytes`]. Called about ten times a
 /// second.
 pub fn sample_usage() {
-    let in_use = used_bytes();
-    PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
-    let wasted =
-        anonymous_resident_pages().map_or(0, |pages| (pages * page_bytes()).saturating_sub(in_use));
+    PEAK_BYTES.fetch_max(used_bytes(), Ordering::Relaxed);
+    let wasted = wasted_bytes();
     let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)
@@ -129,13 +127,20 @@ pub fn sample_usage() {
     }
 }
 
+/// The anonymous memory that is resident but not allocated, as of now.
+pub(super) fn wasted_bytes() -> u64 {
+    anonymous_resident_pages().map_or(0, |pages| {
+        (pages * page_bytes()).saturating_sub(used_bytes())
+    })
+}
+
 /// Fragmentation: resident bytes that have been free for at least a second. O(1).
 pub fn fragmented_bytes() -> u64 {
     FRAGMENTED_BYTES.load(Ordering::Relaxed)
 }
 
 /// The kernel's page size: 16 or 64 KiB on some Arm and POWER systems.
-fn page_bytes() -> u64 {
+pub(super) fn page_bytes() -> u64 {
     // SAFETY: `sysconf` takes no pointers, and cannot fail for `_SC_PAGESIZE`.
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
 }

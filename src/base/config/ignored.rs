@@ -215,7 +215,6 @@ pub(super) const IGNORED_DIRECTIVES: &[Directive] = &[
     ignored("always-show-logo", "no", Flag, MISSING_FEATURE),
     ignored("crash-log-enabled", "yes", Flag, MISSING_FEATURE),
     ignored("crash-memcheck-enabled", "yes", Flag, MISSING_FEATURE),
-    ignored("disable-thp", "yes", Flag, MISSING_FEATURE),
     ignored("enable-module-command", "no", Word(&["no", "yes", "local"]), MISSING_FEATURE),
     ignored("enable-protected-configs", "no", Word(&["no", "yes", "local"]), MISSING_FEATURE),
     ignored("ignore-warnings", "\"\"", Text, MISSING_FEATURE),

@@ -403,6 +403,11 @@ impl Config {
         }
     }
 
+    /// Whether `disable-thp` is off.
+    pub fn allows_huge_pages(&self) -> bool {
+        self.value(Name::DisableThp) == &Value::Flag(false)
+    }
+
     /// `None` if `activedefrag` is off.
     pub fn active_defrag(&self) -> Option<ActiveDefrag> {
         (self.value(Name::Activedefrag) == &Value::Flag(true)).then(|| ActiveDefrag {

@@ -1,4 +1,14 @@
-// mimalloc, with one addition that needs its internal types.
+// mimalloc, with additions that need its internal types or must run before it.
+
+// Precedes any system header, as in mimalloc's own source.
+#define _DEFAULT_SOURCE
+#include <sys/prctl.h>
+
+// Disables transparent huge pages for the process, until `src/rt/allocator.rs` enables them. `main` would be too late:
+// the first allocations precede it, and would each make 2 MB resident.
+__attribute__((constructor(101))) static void quorate_disable_huge_pages(void) {
+  prctl(PR_SET_THP_DISABLE, 1UL, 0UL, 0UL, 0UL);
+}
 
 // Relative to the folder of its headers.
 #include <../src/static.c>
