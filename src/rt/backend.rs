@@ -87,14 +87,29 @@ impl Runtime {
     /// # Errors
     /// When the kernel refuses the backend.
     pub fn new(backend: Backend, doorbell: Doorbell) -> Result<Runtime, BackendUnavailable> {
+        let mut runtime = Runtime::without_glommio(backend, doorbell)?;
+        let executor = retry_on_enomem(|| Executor::new(backend));
+        runtime.executor = executor.map_err(|error| BackendUnavailable(backend, error))?;
+        Ok(runtime)
+    }
+
+    /// Like [`Runtime::new`], for a core whose event loop is its only lasting task. That saves glommio's three rings,
+    /// its thread and 280 KB.
+    ///
+    /// # Errors
+    /// When the kernel refuses the backend.
+    pub(super) fn without_glommio(
+        backend: Backend,
+        doorbell: Doorbell,
+    ) -> Result<Runtime, BackendUnavailable> {
         let unavailable = |error| BackendUnavailable(backend, error);
         if backend == Backend::Uring {
             check_uring_preconditions().map_err(unavailable)?;
         }
-        // Create the ring first, to get an error on old kernels on which glommio would panic.
+        // The ring precedes glommio, to get an error on old kernels on which glommio would panic.
         let ring = retry_on_enomem(|| Ring::new(backend, Parker::new(doorbell.clone())));
         let ring = ring.map_err(unavailable)?;
-        let executor = retry_on_enomem(|| Executor::new(backend)).map_err(unavailable)?;
+        let executor = Executor::LOCAL;
         Ok(Runtime { executor, ring })
     }
 

@@ -17,8 +17,7 @@ use super::local;
 /// The size of glommio's registered buffers. They are unused, so this is the minimum.
 const GLOMMIO_IO_MEMORY_BYTES: usize = 64 * 1024;
 
-/// The depth of glommio's three io_uring instances, which count as locked memory. At this depth, the io_uring instances
-/// of 8 cores, including those that quorate creates itself, fit in an `RLIMIT_MEMLOCK` of 8 MiB.
+/// The depth of glommio's three io_uring instances, which count as locked memory.
 const GLOMMIO_RING_DEPTH: usize = 128;
 
 /// Effectively disables glommio's preemption. If its timer fires between being armed and first checked, glommio treats
@@ -31,13 +30,16 @@ const GLOMMIO_PREEMPT_INTERVAL: Duration = Duration::from_secs(3600);
 pub struct Executor(Option<LocalExecutor>);
 
 impl Executor {
-    /// Creates glommio's executor for io_uring, or quorate's own (`local.rs`) for epoll.
+    /// quorate's own executor (`local.rs`), which needs no kernel resources.
+    pub(super) const LOCAL: Executor = Executor(None);
+
+    /// Creates glommio's executor for io_uring, or [`Executor::LOCAL`] for epoll.
     ///
     /// # Errors
     /// When the kernel has no io_uring, forbids it, or memory may not be locked.
     pub fn new(backend: Backend) -> io::Result<Executor> {
         if backend == Backend::Epoll {
-            return Ok(Executor(None));
+            return Ok(Executor::LOCAL);
         }
         // Probe first: glommio panics if it cannot create a ring.
         drop(IoUring::new(2)?);
@@ -153,7 +155,7 @@ impl<T> Drop for JoinHandle<T> {
     }
 }
 
-/// Yields if glommio asks for it. The epoll backend's executor never does.
+/// Yields if glommio asks for it. quorate's own executor never does.
 pub async fn yield_if_needed() {
     if !local::is_current() {
         glommio::yield_if_needed().await;

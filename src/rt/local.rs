@@ -1,4 +1,5 @@
-//! The single-threaded task executor of the epoll backend, needed because glommio cannot start without io_uring.
+//! A single-threaded task executor: for the epoll backend, because glommio cannot start without io_uring, and for the
+//! cores that do not run Raft.
 //!
 //! It schedules as glommio does: a new task runs at once, and woken tasks run in FIFO order.
 

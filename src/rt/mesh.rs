@@ -1,18 +1,23 @@
-//! Message passing between cores: each core has one bounded inbox queue, to which all other cores push.
+//! Message passing between cores: each core has one inbox queue, to which all other cores push.
+//!
+//! A queue takes memory only for the messages in it. Their number is bounded by the senders: a client connection has a
+//! limit on requests in flight, and the Raft core delivers nothing while a receiver [lags](Mesh::has_lagging_receiver).
+//!
+//! A message is in its queue when [`Mesh::send`] returns. So whatever a later message causes its receiver to send
+//! arrives after the earlier ones.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crossbeam::queue::ArrayQueue;
+use crossbeam::queue::SegQueue;
 
 use super::park::Doorbell;
 
-/// A core's queue capacity per sending core. Each message carries a whole batch of work, so this is enough for many
-/// event-loop iterations.
-const MESSAGES_PER_SENDER: usize = 128;
+/// The messages per sending core that a queue holds before its receiver counts as lagging. Each message carries a whole
+/// batch of work, so this is enough for many event-loop iterations.
+const BACKLOG_PER_SENDER_MAX: usize = 128;
 
-/// A FIFO of messages, each with its sending core.
-type Queue<M> = Arc<ArrayQueue<(usize, M)>>;
+/// A sender reads a queue's length once in this many messages, because that takes a cache line from the receiver.
+const MESSAGES_PER_LENGTH_CHECK: u8 = 16;
 
 /// Sends messages of type `M` to any core of this node, including the sending core. Messages to one core keep their
 /// order.
@@ -20,49 +25,47 @@ pub trait Outbox<M> {
     fn send(&mut self, core: usize, message: M);
 }
 
-/// One core's endpoint in the all-to-all mesh of queues: its own inbox, and a sender for the inbox of each other core.
-pub struct Mesh<M> {
-    core: usize,
-    senders: Vec<Option<Sender<M>>>,
-    inbox: Queue<M>,
-    sent_count: u64,
-    /// The messages since a [`Mesh::fence`], with their destinations, while earlier ones are in an overflow queue.
-    /// An entry of `None` is a further fence.
-    fenced: Option<VecDeque<Option<(usize, M)>>>,
-}
-
-struct Sender<M> {
-    queue: Queue<M>,
-    /// Messages that did not fit in the queue, oldest first. Their number is bounded, because each client connection
-    /// has a limit on requests in flight, and is not read while its requests wait here.
-    overflow: VecDeque<M>,
+struct Inbox<M> {
+    /// The messages, each with its sending core.
+    queue: SegQueue<(usize, M)>,
     /// The eventfd that wakes the receiving core.
     doorbell: Doorbell,
-    needs_flush: bool,
+}
+
+/// One core's endpoint in the all-to-all mesh of queues. No method takes longer with more cores.
+pub struct Mesh<M> {
+    core: usize,
+    inboxes: Arc<[Inbox<M>]>,
+    links: Vec<Link>,
+    /// The cores that have got a message since the last flush.
+    to_wake: Vec<usize>,
+    /// The cores whose queue was found too long, and has not been found shorter since.
+    lagging: Vec<usize>,
+    sent_count: u64,
+}
+
+/// A sender's state for one receiver.
+#[derive(Clone, Default)]
+struct Link {
+    is_to_wake: bool,
+    messages_since_length_check: u8,
 }
 
 /// Creates the mesh and returns one endpoint per core. `doorbells` has, for each core, the eventfd that wakes it.
 pub fn create_mesh<M>(doorbells: &[Doorbell]) -> Vec<Mesh<M>> {
-    let count = doorbells.len();
-    let capacity = MESSAGES_PER_SENDER * count.saturating_sub(1).max(1);
-    let queues: Vec<Queue<M>> = (0..count)
-        .map(|_| Arc::new(ArrayQueue::new(capacity)))
-        .collect();
-    let sender = |to: usize| Sender {
-        queue: queues[to].clone(),
-        overflow: VecDeque::new(),
-        doorbell: doorbells[to].clone(),
-        needs_flush: false,
+    let inbox = |doorbell: &Doorbell| Inbox {
+        queue: SegQueue::new(),
+        doorbell: doorbell.clone(),
     };
-    (0..count)
+    let inboxes: Arc<[Inbox<M>]> = doorbells.iter().map(inbox).collect();
+    (0..inboxes.len())
         .map(|core| Mesh {
             core,
-            senders: (0..count)
-                .map(|to| (to != core).then(|| sender(to)))
-                .collect(),
-            inbox: queues[core].clone(),
+            inboxes: inboxes.clone(),
+            links: vec![Link::default(); inboxes.len()],
+            to_wake: Vec::new(),
+            lagging: Vec::new(),
             sent_count: 0,
-            fenced: None,
         })
         .collect()
 }
@@ -78,99 +81,58 @@ impl<M> Mesh<M> {
         std::mem::take(&mut self.sent_count)
     }
 
-    /// Queues `message` for core `to`, which sees it after [`Mesh::flush`].
+    /// Queues `message` for core `to`, which [`Mesh::flush`] wakes.
     ///
     /// # Panics
     /// When `to` is this core.
     pub fn send(&mut self, to: usize, message: M) {
+        assert!(to != self.core, "a core does not send to itself");
         self.sent_count += 1;
-        match &mut self.fenced {
-            Some(fenced) => fenced.push_back(Some((to, message))),
-            None => self.push(to, message),
+        let backlog_max = self.backlog_max();
+        let (queue, link) = (&self.inboxes[to].queue, &mut self.links[to]);
+        queue.push((self.core, message));
+        if !std::mem::replace(&mut link.is_to_wake, true) {
+            self.to_wake.push(to);
+        }
+        link.messages_since_length_check += 1;
+        if link.messages_since_length_check == MESSAGES_PER_LENGTH_CHECK {
+            link.messages_since_length_check = 0;
+            if queue.len() > backlog_max && !self.lagging.contains(&to) {
+                self.lagging.push(to);
+            }
         }
     }
 
-    /// Keeps later messages from reaching any core before the earlier ones are in their cores' queues. So whatever a
-    /// later message causes its receiver to send arrives after the earlier ones.
-    pub fn fence(&mut self) {
-        let has_overflow = self.has_full_queue();
-        match &mut self.fenced {
-            Some(fenced) => fenced.push_back(None),
-            None => self.fenced = has_overflow.then(VecDeque::new),
-        }
-    }
-
-    fn push(&mut self, to: usize, message: M) {
-        let sender = self.senders[to]
-            .as_mut()
-            .expect("a core does not send to itself");
-        sender.needs_flush = true;
-        if !sender.overflow.is_empty() {
-            sender.overflow.push_back(message);
-        } else if let Err((_, message)) = sender.queue.push((self.core, message)) {
-            sender.overflow.push_back(message);
-        }
-    }
-
-    /// Retries the messages that did not fit in their queue, and wakes every core that has new messages.
+    /// Wakes every core that has new messages, and checks which receivers still lag.
     pub fn flush(&mut self) {
-        self.flush_senders();
-        if self.fenced.is_some() && !self.has_full_queue() {
-            for entry in self.fenced.take().into_iter().flatten() {
-                match (entry, &mut self.fenced) {
-                    (entry, Some(fenced)) => fenced.push_back(entry),
-                    (Some((to, message)), None) => self.push(to, message),
-                    (None, None) => self.fence(),
-                }
-            }
-            self.flush_senders();
+        for to in self.to_wake.drain(..) {
+            self.links[to].is_to_wake = false;
+            self.inboxes[to].doorbell.ring();
         }
+        let backlog_max = self.backlog_max();
+        self.lagging
+            .retain(|to| self.inboxes[*to].queue.len() > backlog_max);
     }
 
-    fn flush_senders(&mut self) {
-        for sender in self
-            .senders
-            .iter_mut()
-            .flatten()
-            .filter(|sender| sender.needs_flush)
-        {
-            while let Some(message) = sender.overflow.pop_front() {
-                if let Err((_, message)) = sender.queue.push((self.core, message)) {
-                    sender.overflow.push_front(message);
-                    break;
-                }
-            }
-            sender.needs_flush = !sender.overflow.is_empty();
-            sender.doorbell.ring();
-        }
-    }
-
-    /// Whether some messages still do not fit in their queue, so that [`Mesh::flush`] must be called again.
-    pub fn has_overflow(&self) -> bool {
-        self.fenced.is_some() || self.has_full_queue()
-    }
-
-    fn has_full_queue(&self) -> bool {
-        self.senders
-            .iter()
-            .flatten()
-            .any(|sender| !sender.overflow.is_empty())
+    /// Whether a core to which this one has sent is far behind. Only [`Mesh::flush`] notices that it has caught up.
+    pub fn has_lagging_receiver(&self) -> bool {
+        !self.lagging.is_empty()
     }
 
     /// The next message from any core, with its sender.
     #[inline]
     pub fn receive(&mut self) -> Option<(usize, M)> {
-        self.inbox.pop()
+        self.inboxes[self.core].queue.pop()
     }
 
-    /// How many messages this core's queue holds at most.
-    pub fn capacity(&self) -> usize {
-        self.inbox.capacity()
+    /// The length of a queue above which its receiver lags.
+    pub fn backlog_max(&self) -> usize {
+        BACKLOG_PER_SENDER_MAX * self.inboxes.len().saturating_sub(1).max(1)
     }
 
     #[inline]
     pub fn has_messages(&self) -> bool {
-        !self.inbox.is_empty()
+        !self.inboxes[self.core].queue.is_empty()
     }
 }
 
@@ -179,18 +141,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fenced_message_waits_for_an_earlier_one_to_another_core() {
+    fn a_receiver_lags_until_it_has_taken_its_backlog_and_gets_every_message_in_order() {
         let doorbells = [(); 3].map(|()| Doorbell::new().unwrap());
         let [mut sender, mut crowded, mut other] = create_mesh(&doorbells).try_into().ok().unwrap();
-        for number in 0..=crowded.capacity() {
+        let (backlog_max, excess) = (sender.backlog_max(), usize::from(MESSAGES_PER_LENGTH_CHECK));
+        for number in 0..backlog_max + excess {
+            assert!(!sender.has_lagging_receiver());
             sender.send(1, number);
         }
-        sender.fence();
         sender.send(2, 7);
         sender.flush();
-        assert!(other.receive().is_none() && sender.has_overflow());
-        assert_eq!(crowded.receive(), Some((0, 0)));
+        assert!(sender.has_lagging_receiver());
+        assert_eq!(other.receive(), Some((0, 7)));
+        // All earlier messages precede one that the message to `other` has caused.
+        other.send(1, 0);
+        for number in 0..backlog_max + excess {
+            assert_eq!(crowded.receive(), Some((0, number)));
+        }
+        assert_eq!(crowded.receive(), Some((2, 0)));
         sender.flush();
-        assert!(other.receive() == Some((0, 7)) && !sender.has_overflow());
+        assert!(!sender.has_lagging_receiver() && !crowded.has_messages());
     }
 }

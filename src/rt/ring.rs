@@ -15,6 +15,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use super::backend::Backend;
+use super::driver::buffers::BUFFER_BYTES;
 use super::driver::{
     Action, BusyPoller, CompletionAction, Driver, Epoll, Event, Op, Operations, ReceiveBuffers,
     Uring, to_io_result,
@@ -269,6 +270,15 @@ impl Ring {
         }
     }
 
+    /// Sizes the pool of receive buffers: `bytes`, and two buffers for each of `connections`. The epoll backend needs no
+    /// such limit, since it reuses the last buffer first.
+    pub fn size_buffer_pool(&self, bytes: usize, connections: usize) {
+        if let Driver::Uring(_) = &*self.0.driver.borrow() {
+            let count = bytes.div_ceil(BUFFER_BYTES) + 2 * connections;
+            self.0.buffers.borrow_mut().circulate(count);
+        }
+    }
+
     /// Makes the recycled buffers visible to the kernel. Call once per iteration.
     pub fn publish_buffers(&self) {
         self.0.buffers.borrow_mut().publish();
@@ -301,6 +311,11 @@ impl Ring {
     /// Starts a multishot receive. It stops (`more` is false) at EOF, on an error, or when buffers run out.
     pub fn receive(&self, socket: RawFd, token: Token) {
         self.push(socket, Action::ReceiveMultishot, TAG_RECEIVE | token);
+    }
+
+    /// Like [`Ring::receive`], but stops after one buffer.
+    pub fn receive_once(&self, socket: RawFd, token: Token) {
+        self.push(socket, Action::ReceiveOnce, TAG_RECEIVE | token);
     }
 
     /// Sends `bytes`; the send may be partial.

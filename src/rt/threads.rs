@@ -59,7 +59,11 @@ impl CoreThread {
     ) -> Result<CoreThread, BackendUnavailable> {
         let (result_tx, result_rx) = bounded(1);
         let (main_sender, work_rx) = bounded::<ThreadMain>(1);
-        let main = move || match Runtime::new(backend, doorbell) {
+        let create_runtime = match core {
+            0 => Runtime::new,
+            _ => Runtime::without_glommio,
+        };
+        let main = move || match create_runtime(backend, doorbell) {
             Err(reason) => drop(result_tx.send(Err(reason))),
             Ok(runtime) => {
                 if result_tx.send(Ok(())).is_ok()

@@ -41,6 +41,7 @@ mod failover;
 mod groups;
 mod handoff;
 mod health;
+mod memory;
 mod peers;
 mod pops;
 mod pubsub;
@@ -60,6 +61,7 @@ pub use failover::*;
 pub use groups::*;
 pub use handoff::*;
 pub use health::*;
+pub use memory::*;
 pub use peers::*;
 pub use pops::*;
 pub use pubsub::*;
@@ -283,10 +285,6 @@ const _: () = assert!(ENTRY_BATCHES_MAX <= u16::MAX as usize);
 /// The number of unanswered requests at which a connection's input is paused: enough for any pipeline to fill a batch,
 /// and few enough to keep the connection's bookkeeping under 2 MiB. `WATCH` counts once per key.
 pub const REPLIES_OUTSTANDING_MAX: usize = 64 * 1024;
-
-/// The total size of a core's submitted but unanswered write commands at which its connections are paused. A single
-/// larger command is still accepted.
-pub const WRITES_IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Unsent reply bytes at which a connection's requests are paused, which bounds a client that never reads. The limit
 /// also applies to finished replies that are queued behind the reply to an unfinished request.
@@ -592,11 +590,6 @@ pub const REACHABILITY_QUERY_TIMEOUT_MS: u64 = 300;
 /// The maximum number of closed connections' subscriptions, or of excess `CLIENT TRACKING` keys, that a core removes
 /// per iteration: about 0.5 ms of work.
 pub const CLEANUP_ITEMS_PER_ITERATION_MAX: usize = 1024;
-
-/// Memory limit of the `CLIENT TRACKING` table: enough for several tracking clients on each of a million keys, the
-/// default of `tracking-table-max-keys`. A separate limit is needed because that setting counts neither clients nor key
-/// lengths.
-pub const TRACKING_TABLE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// How often clients with `CLIENT TRACKING` get a full invalidation while their node has no contact with a leader, so
 /// that their caches are never much staler than the node's replies would be.

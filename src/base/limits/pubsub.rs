@@ -1,11 +1,11 @@
 //! Limits of pub/sub.
 
-use super::WRITES_IN_FLIGHT_BYTES_MAX;
+use super::WRITES_IN_FLIGHT_SHARE;
 
 /// The maximum size of the undelivered messages of one core (event-loop thread). It applies separately to messages for
 /// other nodes, for other cores and for the core's own connections. Above it `PUBLISH` blocks, and messages from
 /// scripts and keyspace notifications are dropped.
-pub const PUBSUB_IN_FLIGHT_BYTES_MAX: usize = WRITES_IN_FLIGHT_BYTES_MAX;
+pub const PUBSUB_IN_FLIGHT_BYTES_MAX: usize = WRITES_IN_FLIGHT_SHARE.bytes_max;
 
 /// The maximum size of the messages queued for an unresponsive node; further ones are dropped. It is twice Redis'
 /// output buffer limit for a subscriber.

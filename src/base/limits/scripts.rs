@@ -76,8 +76,7 @@ pub const SCRIPT_IDLE_VM_BYTES_MAX: usize = 1024 * 1024;
 /// may embed data.
 pub const SCRIPT_SOURCE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Size of the cache of compiled scripts, which take about 50 KB or more each. Recompiling an evicted script takes
-/// about 0.1 ms.
+/// Size of one Lua VM's cache of compiled scripts. Recompiling an evicted script takes about 0.1 ms.
 pub const SCRIPT_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Bounds of the size limit on a script's reply and on the arguments of one command that it calls. A limit is needed

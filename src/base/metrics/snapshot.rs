@@ -144,6 +144,13 @@ pub struct MemoryInfo {
     /// The memory of the clients' connections, and of the replicas'.
     pub clients_bytes: u64,
     pub replicas_bytes: u64,
+    /// The parts of `dataset_bytes` that the expiry index takes, and the lists of keys for the next checkpoint.
+    pub expiry_index_bytes: u64,
+    pub dirty_key_bytes: u64,
+    /// The `CLIENT TRACKING` table.
+    pub tracking_bytes: u64,
+    /// The writes that this node has accepted and not yet applied.
+    pub writes_in_flight_bytes: u64,
     /// The share of a core's time that defragmentation takes; 0 unless it is running.
     pub defrag_percent: u32,
     /// Bytes of log entries kept in memory for followers.

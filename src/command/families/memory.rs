@@ -7,7 +7,7 @@ use crate::net::resp::Reply;
 /// Redis has the same threshold.
 const DOCTOR_USED_BYTES_MIN: u64 = 5 * 1024 * 1024;
 
-/// `MEMORY STATS`: Redis' fields, plus the size of the Raft log entries cached for followers. Fields that do not apply
+/// `MEMORY STATS`: Redis' fields, plus the sizes of quorate's own caches, queues and indexes. Fields that do not apply
 /// are 0. The `allocator*` fields report process-wide numbers, as in a Redis built without jemalloc.
 pub fn stats(snapshot: &MetricsSnapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
@@ -34,6 +34,15 @@ pub fn stats(snapshot: &MetricsSnapshot) -> Reply<'static> {
         ("functions.caches", Reply::count(memory.functions_bytes)),
         ("overhead.total", int(overhead)),
         ("log.entries", int(memory.log_bytes)),
+        ("writes.in-flight", int(memory.writes_in_flight_bytes)),
+        ("lua.compiled", Reply::count(memory.compiled_scripts_bytes)),
+        (
+            "functions.compiled",
+            Reply::count(memory.compiled_functions_bytes),
+        ),
+        ("tracking.table", int(memory.tracking_bytes)),
+        ("expiry.index", int(memory.expiry_index_bytes)),
+        ("checkpoint.dirty-keys", int(memory.dirty_key_bytes)),
         ("keys.count", int(keys)),
         (
             "keys.bytes-per-key",
@@ -120,7 +129,7 @@ mod tests {
         let Reply::Map(fields) = stats(&MetricsSnapshot::default()) else {
             panic!("not a map")
         };
-        assert_eq!(fields.len(), 2 * 28);
+        assert_eq!(fields.len(), 2 * 34);
         assert_eq!(fields[0], Reply::bulk(b"peak.allocated"));
     }
 }

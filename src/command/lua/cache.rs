@@ -1,11 +1,36 @@
 //! An LRU cache of snapshots of the Lua VM's memory, each taken after a script was compiled or a library was loaded.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use foldhash::fast::RandomState;
 use hashbrown::{Equivalent, HashMap};
 
-use crate::base::limits::SCRIPT_CACHE_BYTES_MAX;
+use crate::base::limits::{COMPILED_SCRIPTS_SHARE, SCRIPT_CACHE_BYTES_MAX};
 
 use super::engine::{BaseSnapshotKey, VmSnapshot};
+
+/// The size of the caches of all VMs, and its limit.
+static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
+static TOTAL_BYTES_MAX: AtomicUsize = AtomicUsize::new(COMPILED_SCRIPTS_SHARE.bytes_max);
+
+/// Limits the caches of all VMs together. A cache still keeps its newest snapshot.
+pub fn set_compiled_bytes_max(bytes: usize) {
+    TOTAL_BYTES_MAX.store(bytes, Relaxed);
+}
+
+/// The size of the caches of all VMs. O(1).
+pub fn total_compiled_bytes() -> usize {
+    TOTAL_BYTES.load(Relaxed)
+}
+
+/// A cached script or library, as [`Cache::retain`] shows it.
+pub struct Compiled<'c> {
+    /// A library's name, or the SHA-1 of a script.
+    pub name: &'c [u8],
+    pub is_library: bool,
+    /// It has not run since the last [`Cache::start_idle_period`].
+    pub is_idle: bool,
+}
 
 /// Identifies a snapshot by what it was built from: a base snapshot (the empty sandbox), and a script or library.
 #[derive(Clone, Copy)]
@@ -61,6 +86,8 @@ pub struct Cache {
     snapshots: HashMap<OwnedKey, CacheEntry, RandomState>,
     bytes: usize,
     use_counter: u64,
+    /// The use counter at the last [`Cache::start_idle_period`].
+    idle_up_to_use: u64,
 }
 
 impl Cache {
@@ -90,10 +117,13 @@ impl Cache {
             last_use: self.use_counter,
         };
         if let Some(old) = self.snapshots.remove(&key) {
-            self.bytes -= old.size_bytes();
+            self.subtract(old.size_bytes());
         }
         self.bytes += entry.size_bytes();
-        while self.bytes > SCRIPT_CACHE_BYTES_MAX {
+        TOTAL_BYTES.fetch_add(entry.size_bytes(), Relaxed);
+        while self.bytes > SCRIPT_CACHE_BYTES_MAX
+            || total_compiled_bytes() > TOTAL_BYTES_MAX.load(Relaxed)
+        {
             let oldest = self
                 .snapshots
                 .iter()
@@ -105,9 +135,32 @@ impl Cache {
                 source: &[],
             };
             if let Some(entry) = self.snapshots.remove(&oldest) {
-                self.bytes -= entry.size_bytes();
+                self.subtract(entry.size_bytes());
             }
         }
         &self.snapshots.entry(name).or_insert(entry).snapshot
+    }
+
+    /// Drops the snapshots for which `keep` returns false.
+    pub fn retain(&mut self, keep: impl Fn(Compiled<'_>) -> bool) {
+        let dropped = self.snapshots.extract_if(|key, entry| {
+            !keep(Compiled {
+                name: &key.name,
+                is_library: key.base.is_library,
+                is_idle: entry.last_use <= self.idle_up_to_use,
+            })
+        });
+        let bytes = dropped.map(|(_, entry)| entry.size_bytes()).sum();
+        self.subtract(bytes);
+    }
+
+    /// Makes every snapshot count as idle until its next use.
+    pub fn start_idle_period(&mut self) {
+        self.idle_up_to_use = self.use_counter;
+    }
+
+    fn subtract(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        TOTAL_BYTES.fetch_sub(bytes, Relaxed);
     }
 }

@@ -18,7 +18,7 @@ use crate::net::resp::{Error, Protocol, Reply};
 use crate::rt::preempt;
 
 use super::arena::{Arena, allocate};
-use super::cache::{Cache, CacheKey};
+use super::cache::{Cache, CacheKey, Compiled};
 use super::errors::{self, ScriptFailure};
 use super::ffi::{GLOBALS, Lua, MULTRET, UnprotectedError};
 use super::interface::{Input, Library, Server};
@@ -120,6 +120,37 @@ pub fn compiled_bytes() -> (usize, usize) {
     let sizes =
         engines.filter_map(|engine| Some(engine.as_ref()?.cache.script_and_library_bytes()));
     sizes.fold((0, 0), |sum, sizes| (sum.0 + sizes.0, sum.1 + sizes.1))
+}
+
+/// Calls `visit` with the cache of each engine that is not in use. Returns whether none was in use.
+fn for_each_free_cache(visit: impl Fn(&mut Cache)) -> bool {
+    let mut has_visited_all = true;
+    for engine in &ENGINES {
+        let mut engine = match engine.try_lock() {
+            Ok(engine) => engine,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => {
+                has_visited_all = false;
+                continue;
+            }
+        };
+        engine.iter_mut().for_each(|one| visit(&mut one.cache));
+    }
+    has_visited_all
+}
+
+/// Drops the compiled scripts and libraries for which `keep` returns false. Returns false if an engine was in use, and
+/// so has been skipped.
+pub fn retain_compiled(keep: impl Fn(Compiled<'_>) -> bool) -> bool {
+    for_each_free_cache(|cache| cache.retain(&keep))
+}
+
+/// Drops the compiled scripts and libraries that have not run since the last call.
+pub fn drop_idle_compiled() {
+    for_each_free_cache(|cache| {
+        cache.retain(|compiled| !compiled.is_idle);
+        cache.start_idle_period();
+    });
 }
 
 /// Locks a free engine, creating it on first use.

@@ -253,6 +253,11 @@ impl Database {
         self.expiry_index.allocated_bytes()
     }
 
+    /// The part of [`Database::memory_bytes`] that lists the keys for the next incremental checkpoint.
+    pub fn dirty_key_bytes(&self) -> usize {
+        self.dirty_keys.bytes()
+    }
+
     /// Prepares the entry of `key` for a change: saves its old value for a running checkpoint, then updates its version
     /// and access clock.
     #[inline]

@@ -6,10 +6,15 @@
 //! before the expiry, by at most a quarter of the time that remained at insertion. The item then moves to a narrower
 //! bucket, and so on until it is due: an expiry an hour away moves five times. Each call does bounded work, however
 //! many keys expire at once.
+//!
+//! A key that gets a former expiry again has a duplicate item: when it returns from a loan to another shard, say, or is
+//! deleted and set with the same `PXAT`. The sweep removes those too, once they have become many.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::rt::discard;
 use crate::rt::memory::round_up_to_size_class;
 
 use super::table::Hash64;
@@ -57,6 +62,36 @@ struct SweepCursor {
     remaining_chunks: usize,
     /// Items that were inserted or became stale since the last sweep step.
     changes_since_step: u32,
+    duplicates: Option<DuplicateFilter>,
+}
+
+/// Finds the duplicates among the items that the swept bucket had when its sweep began.
+///
+/// Each item of `kept` is also in that bucket, after the unchecked ones. So the filter must end when an item leaves the
+/// bucket in any other way than by the sweep.
+struct DuplicateFilter {
+    kept: BTreeSet<ExpiryItem>,
+    /// The number of items at the front of the bucket that are still to be checked.
+    unchecked_count: usize,
+}
+
+impl DuplicateFilter {
+    /// Whether to keep the bucket's next item.
+    fn keeps(&mut self, item: &ExpiryItem, is_live: bool) -> bool {
+        let Some(unchecked_count) = self.unchecked_count.checked_sub(1) else {
+            return is_live;
+        };
+        self.unchecked_count = unchecked_count;
+        is_live && self.kept.insert(*item)
+    }
+}
+
+impl Drop for DuplicateFilter {
+    fn drop(&mut self) {
+        if self.kept.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::take(&mut self.kept));
+        }
+    }
 }
 
 impl ExpiryIndex {
@@ -111,8 +146,7 @@ impl ExpiryIndex {
         let (mut sampled, mut start) = (Vec::with_capacity(count), 0);
         let mut indexes = indexes.into_iter().peekable();
         for chunks in self.buckets.values() {
-            // All chunks of a bucket but the last are full.
-            let items = (chunks.len() - 1) * CHUNK_ITEMS + chunks.back().map_or(0, Vec::len);
+            let items = item_count(chunks);
             while let Some(index) = indexes.next_if(|index| *index < start + items) {
                 let within = index - start;
                 let chunk = chunks.get(within / CHUNK_ITEMS);
@@ -142,6 +176,9 @@ impl ExpiryIndex {
             if *first.key() > now_ms {
                 return None;
             }
+            if *first.key() == self.sweep.bucket {
+                self.sweep.duplicates = None;
+            }
             let chunks = first.get_mut();
             let due = chunks.back_mut().and_then(Vec::pop);
             if chunks.back().is_none_or(Vec::is_empty) {
@@ -169,9 +206,11 @@ impl ExpiryIndex {
         prefetch: impl Fn(&[ExpiryItem]),
         is_live: impl Fn(&ExpiryItem) -> bool,
     ) {
-        if self.sweep.changes_since_step < CHANGES_PER_SWEEP
-            || self.len <= 2 * live + 2 * CHUNK_ITEMS
-        {
+        if self.sweep.changes_since_step < CHANGES_PER_SWEEP {
+            return;
+        }
+        if self.len <= 2 * live + 2 * CHUNK_ITEMS {
+            self.sweep.duplicates = None;
             return;
         }
         self.sweep.changes_since_step = 0;
@@ -182,6 +221,12 @@ impl ExpiryIndex {
                 return;
             };
             (self.sweep.bucket, self.sweep.remaining_chunks) = (*bucket, chunks.len());
+            // Stale items alone never become this many, so ordinary loads do not pay for the filter.
+            let has_duplicates = self.len > 3 * live + 2 * CHUNK_ITEMS;
+            self.sweep.duplicates = has_duplicates.then(|| DuplicateFilter {
+                kept: BTreeSet::new(),
+                unchecked_count: item_count(chunks),
+            });
         }
         self.sweep.remaining_chunks -= 1;
         let Some(chunks) = self.buckets.get_mut(&self.sweep.bucket) else {
@@ -192,10 +237,10 @@ impl ExpiryIndex {
         let before = chunk.len();
         self.allocated_bytes -= chunk_bytes(&chunk);
         prefetch(&chunk);
-        chunk.retain(is_live);
-        // A key that was lent to another shard for a multi-shard command gets a duplicate item when it returns.
-        chunk.sort_unstable();
-        chunk.dedup();
+        match &mut self.sweep.duplicates {
+            Some(filter) => chunk.retain(|item| filter.keeps(item, is_live(item))),
+            None => chunk.retain(is_live),
+        }
         self.len -= before - chunk.len();
         for due in chunk {
             push_item(chunks, due, &mut self.allocated_bytes);
@@ -216,6 +261,11 @@ fn push_item(chunks: &mut VecDeque<Vec<ExpiryItem>>, due: ExpiryItem, bytes: &mu
         chunk.push(due);
         *bytes += chunk_bytes(chunk);
     }
+}
+
+/// The number of items in a bucket, all of whose chunks but the last are full.
+fn item_count(chunks: &VecDeque<Vec<ExpiryItem>>) -> usize {
+    (chunks.len() - 1) * CHUNK_ITEMS + chunks.back().map_or(0, Vec::len)
 }
 
 fn chunk_bytes(chunk: &Vec<ExpiryItem>) -> usize {
@@ -285,6 +335,27 @@ mod tests {
             expiry.allocated_bytes(),
             chunks.map(chunk_bytes).sum::<usize>()
         );
+    }
+
+    /// Keys get the same expiries again and again, in random order, while some of them become due.
+    #[test]
+    fn sweeping_bounds_the_duplicates_and_loses_no_expiry() {
+        const KEYS: u64 = 3000;
+        let item = |n: u64| expiry_item(n, 1_000_000 + n % 3 * 200_000);
+        let (mut expiry, mut popped) = (ExpiryIndex::default(), BTreeSet::new());
+        (0..KEYS).for_each(|n| expiry.push(item(n)));
+        for now_ms in (0..1_100_000u64).step_by(8) {
+            // A third of the keys is never pushed again.
+            let n = (now_ms.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) % (KEYS / 3 * 2);
+            expiry.push(item(n));
+            expiry.sweep(KEYS as usize, |_| {}, |_| true);
+            popped.extend(expiry.pop_due(now_ms, &mut 4));
+            assert!(expiry.len() <= 7 * KEYS as usize, "{}", expiry.len());
+        }
+        while let Some(due) = expiry.pop_due(2_000_000, &mut 1) {
+            popped.insert(due);
+        }
+        assert!(popped == (0..KEYS).map(item).collect());
     }
 
     /// Each item is drawn about as often as any other, however they are spread over the buckets.

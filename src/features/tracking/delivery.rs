@@ -105,6 +105,7 @@ impl Tracking {
             TrackingMessage::KeysChanged(writer, keys) => {
                 keys.iter().for_each(|key| self.invalidate_key(key, writer))
             }
+            TrackingMessage::Closed(readers) => self.table.add_closed(&readers),
             TrackingMessage::Flushed => self.on_flush(),
             TrackingMessage::SnapshotInstalled => self.invalidate_all = true,
             TrackingMessage::Invalidate(mut stale) => {

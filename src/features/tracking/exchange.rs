@@ -5,7 +5,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::base::layout::Layout;
-use crate::base::limits::{CLEANUP_ITEMS_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_MS};
+use crate::base::limits::{
+    CLEANUP_ITEMS_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_MS, TRACKING_SWEEP_READERS_PER_TICK,
+    TRACKING_TABLE_SHARE,
+};
 use crate::base::slot::{shard_of, slot_of};
 use crate::rt::mesh::Outbox;
 
@@ -14,7 +17,7 @@ use super::message::{
     ClientRef, Invalidation, PendingInvalidations, RedirectedInvalidation, TrackingMessage,
 };
 use super::prefixes::TrackingClients;
-use super::table::{KeyWithReaders, TrackingTable};
+use super::table::{KeyWithReaders, TableLimits, TrackingTable};
 
 /// One core's tracking state.
 pub struct Tracking {
@@ -25,8 +28,10 @@ pub struct Tracking {
     pub(super) prefixes: TrackingClients,
     /// The readers of the keys in this core's shard.
     pub(super) table: TrackingTable,
-    /// This shard's portion of `tracking-table-max-keys`; 0 for no limit.
-    keys_max: usize,
+    /// This shard's portion of `tracking-table-max-keys`, and of the table's memory.
+    limits: TableLimits,
+    /// This core's connections that have closed since the last tick.
+    closed: Vec<ClientRef>,
     /// Pending invalidations for each core, including this one.
     pub(super) pending_invalidations: Vec<PendingInvalidations>,
     /// Pending messages for `REDIRECT` targets on each core, including this one.
@@ -44,6 +49,8 @@ pub struct TrackingStats {
     pub keys: usize,
     /// The number of (key, reader) pairs, as in Redis' `tracking_total_items`.
     pub items: usize,
+    /// The approximate memory of the tracking table.
+    pub bytes: usize,
     /// The distinct `BCAST` prefixes. Several cores may have the same prefix, so a count could not be merged.
     pub prefixes: HashSet<Arc<[u8]>>,
 }
@@ -54,6 +61,7 @@ impl TrackingStats {
         self.clients += other.clients;
         self.keys += other.keys;
         self.items += other.items;
+        self.bytes += other.bytes;
         self.prefixes.extend(other.prefixes.iter().cloned());
     }
 }
@@ -66,7 +74,11 @@ impl Tracking {
             is_active: false,
             prefixes: TrackingClients::new(core, flags),
             table: TrackingTable::default(),
-            keys_max: 0,
+            limits: TableLimits {
+                keys_max: 0,
+                bytes_max: TRACKING_TABLE_SHARE.bytes_max / layout.shards,
+            },
+            closed: Vec::new(),
             pending_invalidations: (0..layout.cores)
                 .map(|_| PendingInvalidations::default())
                 .collect(),
@@ -78,7 +90,12 @@ impl Tracking {
 
     /// Applies `tracking-table-max-keys`, divided evenly among the shards.
     pub fn set_keys_max(&mut self, keys_max: usize) {
-        self.keys_max = keys_max.div_ceil(self.layout.shards);
+        self.limits.keys_max = keys_max.div_ceil(self.layout.shards);
+    }
+
+    /// Applies the effective `maxmemory`.
+    pub fn set_memory_limit(&mut self, limit_bytes: u64) {
+        self.limits.bytes_max = TRACKING_TABLE_SHARE.of(limit_bytes) / self.layout.shards;
     }
 
     /// Updates the cached `is_active` flag from the node-wide one. Call it before handling each message from another
@@ -96,8 +113,30 @@ impl Tracking {
     }
 
     /// Removes connection `id`, which has closed or turned tracking off.
-    pub fn remove_client(&mut self, id: u64) {
+    pub(super) fn remove_client(&mut self, id: u64) {
         self.prefixes.unregister(id);
+    }
+
+    /// Removes connection `id`, and its reads from the next tick on. The reads of a connection that has only turned
+    /// tracking off stay, since a sweep could not distinguish them from those after it turns tracking on again.
+    pub fn on_client_closed(&mut self, id: u64) {
+        self.remove_client(id);
+        if self.prefixes.flags().is_active() {
+            self.closed.push(ClientRef::new(self.core, id));
+        }
+    }
+
+    /// Reports this core's closed connections to all shards, and removes some reads of closed connections. Called about
+    /// ten times a second.
+    pub fn sweep_closed_clients(&mut self, out: &mut impl Outbox<TrackingMessage>) {
+        if !self.closed.is_empty() {
+            let closed: Arc<[ClientRef]> = std::mem::take(&mut self.closed).into();
+            for shard in 0..self.layout.shards {
+                let message = TrackingMessage::Closed(closed.clone());
+                out.send(self.layout.core_of(shard), message);
+            }
+        }
+        self.table.sweep(TRACKING_SWEEP_READERS_PER_TICK);
     }
 
     /// Does a bounded amount of cleanup: removes the `BCAST` prefixes of closed connections, and evicts keys from the
@@ -115,7 +154,7 @@ impl Tracking {
     /// readers. Returns whether the table may still be over its limit.
     fn evict(&mut self, keys_max: usize) -> bool {
         for _ in 0..keys_max {
-            let Some(evicted) = self.table.evict(self.keys_max, self.layout.shards) else {
+            let Some(evicted) = self.table.evict(self.limits) else {
                 return false;
             };
             self.notify_readers(evicted, None);
@@ -224,7 +263,7 @@ impl Tracking {
 
     /// Whether there are invalidations to send or cleanup to do in the next event loop iteration.
     pub fn has_work(&self) -> bool {
-        let is_over = self.table.is_over_limit(self.keys_max, self.layout.shards);
+        let is_over = self.table.is_over_limit(self.limits);
         self.has_pending_invalidations() || self.prefixes.needs_cleanup() || is_over
     }
 
@@ -238,6 +277,7 @@ impl Tracking {
             clients: self.prefixes.clients().count(),
             keys: self.table.len(),
             items: self.table.total_readers(),
+            bytes: self.table.memory_bytes(),
             prefixes: self.prefixes.all_prefixes().cloned().collect(),
         }
     }

@@ -12,7 +12,7 @@ const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 const CLIENT_ID_BITS: u32 = 56;
 
 /// Identifies a connection within the node, by its core and its client id there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientRef(u64);
 
 impl ClientRef {
@@ -46,6 +46,8 @@ pub enum TrackingMessage {
     Flushed,
     /// The sending core's shard has installed a snapshot. The receiving core makes its clients drop their caches.
     SnapshotInstalled,
+    /// These connections have closed, so their reads need not be remembered. A connection's id is never reused.
+    Closed(Arc<[ClientRef]>),
     /// Invalidations for the receiving core's connections.
     Invalidate(PendingInvalidations),
     /// Invalidations whose `REDIRECT` targets are connections on the receiving core.

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use foldhash::HashSet;
 use indexmap::IndexMap;
 
-use crate::base::limits::{INLINE_FREE_ELEMENTS_MAX, TRACKING_TABLE_BYTES_MAX};
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::base::shrink::ShrinkIfSparse;
 use crate::rt::discard;
 
@@ -13,6 +14,9 @@ use super::message::ClientRef;
 
 /// The approximate memory overhead of one key in the table, excluding its name and readers.
 const KEY_OVERHEAD_BYTES: usize = 120;
+
+/// The cost of visiting and removing a key in a sweep, as a number of readers.
+const SWEEP_COST_PER_KEY: usize = 4;
 
 /// A key with its readers.
 pub(super) type KeyWithReaders = (Arc<[u8]>, Vec<ClientRef>);
@@ -28,6 +32,24 @@ pub(super) struct TrackingTable {
     memory_bytes: usize,
     /// The round-robin eviction cursor.
     eviction_cursor: usize,
+    /// The closed connections that the next sweep removes.
+    closed: Vec<ClientRef>,
+    sweep: Option<Sweep>,
+}
+
+/// A pass over the table that removes closed connections. It runs from the last key to the first, because a removal
+/// moves keys only towards the first.
+struct Sweep {
+    closed: HashSet<ClientRef>,
+    remaining_keys: usize,
+}
+
+/// The bounds of one core's table.
+#[derive(Clone, Copy)]
+pub(super) struct TableLimits {
+    /// 0 for no limit.
+    pub keys_max: usize,
+    pub bytes_max: usize,
 }
 
 impl TrackingTable {
@@ -56,15 +78,51 @@ impl TrackingTable {
         Some(self.subtract_from_totals(key, readers))
     }
 
-    /// Whether the table exceeds `keys_max` keys (0 for no limit), or the memory limit divided by the number of shards.
-    pub fn is_over_limit(&self, keys_max: usize, shards: usize) -> bool {
-        let has_too_many = keys_max > 0 && self.keys.len() > keys_max;
-        has_too_many || self.memory_bytes > TRACKING_TABLE_BYTES_MAX / shards
+    pub fn is_over_limit(&self, limits: TableLimits) -> bool {
+        let has_too_many = limits.keys_max > 0 && self.keys.len() > limits.keys_max;
+        has_too_many || self.memory_bytes > limits.bytes_max
+    }
+
+    /// Has [`TrackingTable::sweep`] remove these connections, which have closed.
+    pub fn add_closed(&mut self, readers: &[ClientRef]) {
+        if !self.keys.is_empty() {
+            self.closed.extend_from_slice(readers);
+        }
+    }
+
+    /// Checks about `budget` readers for closed connections, and removes the keys that have no other reader.
+    pub fn sweep(&mut self, mut budget: usize) {
+        let mut sweep = match self.sweep.take() {
+            Some(sweep) => sweep,
+            None if self.closed.is_empty() => return,
+            None => Sweep {
+                closed: std::mem::take(&mut self.closed).into_iter().collect(),
+                remaining_keys: self.keys.len(),
+            },
+        };
+        sweep.remaining_keys = sweep.remaining_keys.min(self.keys.len());
+        while budget > 0 && sweep.remaining_keys > 0 {
+            sweep.remaining_keys -= 1;
+            let readers = &mut self.keys[sweep.remaining_keys];
+            let before = readers.len();
+            budget = budget.saturating_sub(before + SWEEP_COST_PER_KEY);
+            readers.retain(|reader| !sweep.closed.contains(reader));
+            self.reader_count -= before - readers.len();
+            self.memory_bytes -= (before - readers.len()) * size_of::<ClientRef>();
+            if readers.is_empty() {
+                if let Some((key, readers)) = self.keys.swap_remove_index(sweep.remaining_keys) {
+                    self.subtract_from_totals(key, readers);
+                }
+            } else if readers.capacity() > 4 * readers.len() {
+                readers.shrink_to_fit();
+            }
+        }
+        self.sweep = (sweep.remaining_keys > 0).then_some(sweep);
     }
 
     /// Evicts one key if the table [is over its limit](TrackingTable::is_over_limit).
-    pub fn evict(&mut self, keys_max: usize, shards: usize) -> Option<KeyWithReaders> {
-        if !self.is_over_limit(keys_max, shards) {
+    pub fn evict(&mut self, limits: TableLimits) -> Option<KeyWithReaders> {
+        if !self.is_over_limit(limits) {
             return None;
         }
         // `swap_remove` moves the last key, often the newest, to the cursor's position. Advancing the cursor keeps that
@@ -94,6 +152,11 @@ impl TrackingTable {
 
     pub fn len(&self) -> usize {
         self.keys.len()
+    }
+
+    /// Approximate memory usage.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// The total number of readers over all keys.
@@ -134,20 +197,45 @@ mod tests {
         for number in 0..100u32 {
             table.insert(&number.to_le_bytes(), ClientRef::new(0, 1));
         }
-        assert!(table.evict(0, 1).is_none() && table.evict(100, 1).is_none());
+        let limits = |keys_max| TableLimits {
+            keys_max,
+            bytes_max: 1 << 15,
+        };
+        assert!(table.evict(limits(0)).is_none() && table.evict(limits(100)).is_none());
         let mut evicted = std::collections::HashSet::new();
-        while let Some((key, _)) = table.evict(10, 1) {
+        while let Some((key, _)) = table.evict(limits(10)) {
             assert!(evicted.insert(key));
         }
         assert_eq!((table.len(), evicted.len()), (10, 90));
         // The memory limit also causes evictions, here because one key has many readers.
-        const SHARDS: usize = 1 << 14;
-        for reader in 0..(TRACKING_TABLE_BYTES_MAX / SHARDS) as u64 {
+        for reader in 0..1 << 15 {
             table.insert(b"x", ClientRef::new(0, reader));
         }
-        while table.evict(0, SHARDS).is_some() {}
-        assert!(
-            table.remove(b"x").is_none() && table.memory_bytes <= TRACKING_TABLE_BYTES_MAX / SHARDS
-        );
+        while table.evict(limits(0)).is_some() {}
+        assert!(table.remove(b"x").is_none() && table.memory_bytes <= 1 << 15);
+    }
+
+    #[test]
+    fn a_sweep_removes_exactly_the_closed_connections_while_keys_change() {
+        let mut table = TrackingTable::default();
+        let [open, closed, closed_later] = [1, 2, 3].map(|id| ClientRef::new(0, id));
+        for number in 0..300u32 {
+            let readers = [closed, closed_later, open];
+            for reader in &readers[..=number as usize % 3] {
+                table.insert(&number.to_le_bytes(), *reader);
+            }
+        }
+        table.add_closed(&[closed]);
+        table.sweep(50);
+        table.add_closed(&[closed_later]);
+        for number in 0..150u32 {
+            table.remove(&number.to_le_bytes());
+            table.sweep(50);
+        }
+        assert_eq!((table.len(), table.total_readers()), (50, 50));
+        for number in (152..300u32).step_by(3) {
+            assert_eq!(table.remove(&number.to_le_bytes()).unwrap().1, [open]);
+        }
+        assert_eq!(table.memory_bytes, 0);
     }
 }

@@ -314,6 +314,24 @@ impl Engine {
         self.writes.has_capacity()
     }
 
+    /// The effective `maxmemory`, which is the smallest among the voters; 0 means no limit.
+    pub fn memory_limit_bytes(&self) -> u64 {
+        match self.status.degraded.memory_limit_bytes {
+            // The first status has not arrived, or no voter has a limit.
+            0 => self.admission.oom.local_limit_bytes(),
+            bytes => bytes,
+        }
+    }
+
+    pub fn shard_count(&self) -> usize {
+        self.layout.shards
+    }
+
+    /// Shortens this iteration's sleep, because a connection waits for memory whose release does not wake this core.
+    pub fn poll_for_memory(&mut self) {
+        self.admission.oom.last_wait_ms = self.now_ms;
+    }
+
     /// Whether this node is the leader and is in contact with a quorum, as far as this core knows.
     pub fn is_leader_with_quorum(&self) -> bool {
         self.status.raft.is_active_leader()
@@ -506,6 +524,10 @@ impl Engine {
         self.admission
             .oom
             .on_status_change(&self.status, &self.memory);
+        let limit_bytes = self.memory_limit_bytes();
+        self.writes
+            .set_memory_limit(limit_bytes, self.layout.shards);
+        self.outbox.tracking.set_memory_limit(limit_bytes);
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         // Notifications, scripts' messages and the change feed come from this node's data.
         let is_quarantined = self.is_quarantined();

@@ -49,6 +49,11 @@ impl OomGuard {
         }
     }
 
+    /// This node's `maxmemory`; 0 means no limit.
+    pub fn local_limit_bytes(&self) -> u64 {
+        self.local_limit_bytes
+    }
+
     /// Updates the leader's verdict and the memory limit from a new node status.
     pub fn on_status_change(&mut self, status: &NodeStatus, usage: &MemoryUsage) {
         let was_flagged = std::mem::replace(

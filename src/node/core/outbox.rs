@@ -554,12 +554,8 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             // Pub/sub messages must precede the client replies that these lead to (see `Outboxes::flush`), and a key's
             // notifications must precede those that the key's next shard sends.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
-            let has_remote_subscribers = self.outbox.events.filter().has(EventKind::Notification);
-            if moves_keys && has_remote_subscribers {
+            if moves_keys && self.outbox.events.filter().has(EventKind::Notification) {
                 self.outbox.send_events();
-            }
-            if moves_keys && (has_remote_subscribers || self.outbox.pubsub.has_notifications()) {
-                self.outbox.mailbox.mesh.fence();
             }
         }
         let core = self.outbox.layout.core_of(shard);

@@ -195,6 +195,9 @@ pub struct CoreReport {
     pub input_bytes_max: u64,
     pub output_bytes_max: u64,
     pub dataset_bytes: u64,
+    pub expiry_index_bytes: u64,
+    pub dirty_key_bytes: u64,
+    pub writes_in_flight_bytes: u64,
     /// The process's memory use, sampled before this report allocated any.
     pub used_bytes: u64,
     /// The memory of the clients' connections, and of the replicas'.

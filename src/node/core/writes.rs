@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::base::limits::{
-    BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, WRITES_IN_FLIGHT_BYTES_MAX,
+    BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, WRITES_IN_FLIGHT_SHARE,
 };
 use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
@@ -33,6 +33,7 @@ pub struct WriteBatcher {
     /// and have been handed to the shards.
     submitted_bytes: usize,
     delivered_bytes: usize,
+    in_flight_bytes_max: usize,
     indexes: BatchIndexes,
 }
 
@@ -50,14 +51,20 @@ impl WriteBatcher {
             first_write_at: None,
             submitted_bytes: 0,
             delivered_bytes: 0,
+            in_flight_bytes_max: WRITES_IN_FLIGHT_SHARE.bytes_max,
             indexes: BatchIndexes::default(),
         }
+    }
+
+    /// Applies the effective `maxmemory`, which `cores` cores share.
+    pub fn set_memory_limit(&mut self, limit_bytes: u64, cores: usize) {
+        self.in_flight_bytes_max = WRITES_IN_FLIGHT_SHARE.per_core(limit_bytes, cores);
     }
 
     /// Whether the bytes in flight are below their bound.
     #[inline]
     pub fn has_capacity(&self) -> bool {
-        self.in_flight_bytes() < WRITES_IN_FLIGHT_BYTES_MAX
+        self.in_flight_bytes() < self.in_flight_bytes_max
     }
 
     /// Bytes accepted and not yet applied or rejected.

@@ -51,6 +51,7 @@ impl Engine {
         self.outbox.pubsub.clear_publish_detector_cache();
         if let Some(raft) = &self.raft {
             raft.on_catalog_change(&catalog);
+            raft.memory_limits.script_cache.on_catalog_change();
         }
         let before = std::mem::replace(&mut self.catalog, catalog);
         if self.catalog.is_partitioned()

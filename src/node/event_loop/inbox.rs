@@ -41,8 +41,8 @@ impl Engine {
             did_work = true;
             self.run_reads(from, &reads, clients);
         }
-        // Drains everything queued so far, but terminates even if other cores keep sending.
-        for _ in 0..self.outbox.mailbox.mesh.capacity() {
+        // The bound ends the loop even if other cores keep sending.
+        for _ in 0..self.outbox.mailbox.mesh.backlog_max() {
             let Some((from, message)) = self.outbox.mailbox.mesh.receive() else {
                 break;
             };
@@ -83,7 +83,7 @@ impl Engine {
     fn purge_closed_clients(&mut self, clients: &mut impl Clients) -> bool {
         for id in clients.take_closed() {
             self.outbox.pubsub.remove_client(id);
-            self.outbox.tracking.remove_client(id);
+            self.outbox.tracking.on_client_closed(id);
             if self.outbox.monitors.local_clients.contains(&id) {
                 self.outbox.remove_monitor(id);
             }
@@ -178,7 +178,7 @@ impl Engine {
         }
         // While the shards lag, leave further deliveries in the sequencer, which tracks how much is queued.
         let is_backlogged = |engine: &Engine| {
-            engine.outbox.mailbox.mesh.has_overflow()
+            engine.outbox.mailbox.mesh.has_lagging_receiver()
                 || engine.shard.as_ref().is_some_and(Shard::is_interrupted)
         };
         while !is_backlogged(self) {

@@ -72,8 +72,17 @@ impl Engine {
         }
     }
 
-    /// Shrinks the keyspace's side structures by one step. Called about ten times a second.
+    /// Shrinks the caches and the keyspace's side structures by one step. Called about ten times a second.
     pub(super) fn trim_side_structures(&mut self) {
+        let outbox = &mut self.outbox;
+        outbox.tracking.sweep_closed_clients(&mut outbox.mailbox);
+        // The Lua VMs belong to the process, which embedded or simulated nodes share.
+        if let Some(raft) = self.raft.as_ref().filter(|_| allocator::has_hooks()) {
+            let limit_bytes = self.memory_limit_bytes();
+            raft.memory_limits
+                .script_cache
+                .tick(&self.catalog, limit_bytes, self.memory.bytes());
+        }
         if let Some(shard) = self
             .shard
             .as_mut()

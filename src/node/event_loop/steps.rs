@@ -59,6 +59,7 @@ impl Engine {
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample();
+            crate::rt::allocator::adjust_huge_pages(self.config.allows_huge_pages());
             raft.tick(self.config.checkpoint_log_bytes());
             raft.track_outages(&self.catalog);
             raft.poll_digests(self.outbox.routing.usage.range_prefix_bits_min());
@@ -211,7 +212,7 @@ impl Engine {
             || !self.deferred.reads.is_empty()
             || !self.outbox.routing.forwards.is_empty()
             || self.eventual.has_commands()
-            || self.outbox.mailbox.mesh.has_overflow()
+            || self.raft.is_some() && self.outbox.mailbox.mesh.has_lagging_receiver()
             || !self.scatter_gather.task_responses.is_empty()
             || self.outbox.has_messages()
             || self.raft.as_ref().is_some_and(RaftCore::has_work)

@@ -14,6 +14,7 @@ use crate::node::raft_status::RaftRole;
 use crate::rt::memory;
 
 use super::RaftCore;
+use super::script_cache::ScriptCacheTrimmer;
 
 /// The Raft core's state for enforcing `maxmemory`.
 #[derive(Debug, Default)]
@@ -27,6 +28,7 @@ pub struct MemoryLimits {
     /// When this node last proposed a change of the catalog's memory state. Cleared when the catalog changes.
     last_proposal_ms: Cell<Option<u64>>,
     has_advised_split: Cell<bool>,
+    pub script_cache: ScriptCacheTrimmer,
 }
 
 impl MemoryLimits {

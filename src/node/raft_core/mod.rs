@@ -35,6 +35,7 @@ mod reports;
 #[cfg(not(feature = "sim"))]
 mod salvage;
 mod saves;
+mod script_cache;
 mod script_memory;
 mod stall_detector;
 mod start;

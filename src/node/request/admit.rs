@@ -206,7 +206,7 @@ impl Engine {
             return false;
         }
         if may_free_soon {
-            self.admission.oom.last_wait_ms = self.now_ms;
+            self.poll_for_memory();
         }
         may_free_soon || client.has_ordered_request_in_flight()
     }

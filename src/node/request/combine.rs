@@ -417,6 +417,10 @@ fn add_gauges(snapshot: &mut MetricsSnapshot, report: &CoreReport) {
     clients.input_bytes_max = clients.input_bytes_max.max(report.input_bytes_max);
     clients.output_bytes_max = clients.output_bytes_max.max(report.output_bytes_max);
     memory.dataset_bytes += report.dataset_bytes;
+    memory.expiry_index_bytes += report.expiry_index_bytes;
+    memory.dirty_key_bytes += report.dirty_key_bytes;
+    memory.writes_in_flight_bytes += report.writes_in_flight_bytes;
+    memory.tracking_bytes += report.tracking.bytes as u64;
     memory.clients_bytes += report.clients_bytes;
     memory.replicas_bytes += report.replicas_bytes;
     let [commands, input_bytes, output_bytes] = report.rates;

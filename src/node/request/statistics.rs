@@ -138,6 +138,8 @@ impl Engine {
                     .keyspace
                     .push(db.key_counts(database, self.leader_now_ms()));
                 report.dataset_bytes += self.memory.database_bytes(db);
+                report.expiry_index_bytes += db.expiry_bytes() as u64;
+                report.dirty_key_bytes += db.dirty_key_bytes() as u64;
                 let (hits, misses) = db.hits_and_misses();
                 report.metrics.counters.keyspace_hits += hits;
                 report.metrics.counters.keyspace_misses += misses;
@@ -145,6 +147,7 @@ impl Engine {
                 report.metrics.counters.scripts_evicted += db.evicted_scripts.get();
             }
         }
+        report.writes_in_flight_bytes = self.writes.in_flight_bytes() as u64;
         report.eventual = self.eventual.stats();
         report.eventual_sync_info_fields = self.eventual.sync_info_fields();
         report.subscriptions = self.outbox.pubsub.stats();

@@ -1,5 +1,8 @@
 //! A core's pool of socket receive buffers. With io_uring, the kernel picks a buffer for each receive from a
 //! provided-buffer ring. The epoll backend uses the same memory, but keeps its own free list.
+//!
+//! The kernel takes the buffers in turn, so all that *circulate* through the ring become resident. The others stay
+//! untouched.
 
 use std::io;
 use std::ptr;
@@ -7,12 +10,17 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
 
+use crate::rt::memory::page_bytes;
+
 /// The size of one receive buffer: enough for a command with a 32 KiB value. Not a power of two, so that the beginnings
 /// of the buffers, which small requests use, fall into different cache sets.
 pub const BUFFER_BYTES: usize = 32 * 1024 + 320;
 
 /// The number of receive buffers per core. It must be a power of two.
 pub const BUFFER_COUNT: u16 = 512;
+
+/// The buffers that the kernel has at least.
+const CIRCULATING_COUNT_MIN: u16 = 8;
 
 /// The id of the provided-buffer group that receives use.
 pub const BUFFER_GROUP_ID: u16 = 0;
@@ -23,6 +31,12 @@ pub struct ReceiveBuffers {
     data: *mut u8,
     /// The next ring entry to fill. The kernel sees this value after [`ReceiveBuffers::publish`].
     tail: u16,
+    /// The buffers with lower ids circulate.
+    circulating_count: u16,
+    /// The buffers that are out of circulation, and that neither the kernel nor a completion has.
+    withheld: Vec<u16>,
+    /// Some withheld buffers may still be resident.
+    has_resident_withheld: bool,
 }
 
 const RING_BYTES: usize = BUFFER_COUNT as usize * size_of::<BufRingEntry>();
@@ -38,6 +52,9 @@ impl ReceiveBuffers {
             ring: mmap_anonymous(RING_BYTES)?.cast(),
             data: mmap_anonymous(DATA_BYTES)?,
             tail: 0,
+            circulating_count: 0,
+            withheld: (0..BUFFER_COUNT).collect(),
+            has_resident_withheld: false,
         })
     }
 
@@ -51,10 +68,22 @@ impl ReceiveBuffers {
         self.data
     }
 
-    /// Hands every buffer to the kernel. Call once, after the ring is registered with io_uring.
-    pub fn provide_all(&mut self) {
-        (0..BUFFER_COUNT).for_each(|id| self.recycle(id));
-        self.publish();
+    /// Lets about `count` buffers circulate. Call first after the ring is registered with io_uring. Excess buffers
+    /// leave the circulation after their next use, and a later call releases their pages.
+    pub fn circulate(&mut self, count: usize) {
+        let count = count.clamp(CIRCULATING_COUNT_MIN.into(), BUFFER_COUNT.into()) as u16;
+        let before = std::mem::replace(&mut self.circulating_count, count);
+        self.has_resident_withheld |= count < before;
+        if before < count {
+            for id in std::mem::take(&mut self.withheld) {
+                self.recycle(id);
+            }
+            self.publish();
+        }
+        if self.has_resident_withheld && self.withheld.len() == usize::from(BUFFER_COUNT - count) {
+            self.has_resident_withheld = false;
+            self.release_pages_from(usize::from(count) * BUFFER_BYTES);
+        }
     }
 
     /// The first `len` bytes of buffer `id`, which must come from a completion and not be recycled yet.
@@ -84,6 +113,9 @@ impl ReceiveBuffers {
     #[inline]
     pub fn recycle(&mut self, id: u16) {
         assert!(id < BUFFER_COUNT);
+        if id >= self.circulating_count {
+            return self.withheld.push(id);
+        }
         // SAFETY: the masked index is within the ring, and the kernel does not read the entry before the tail passes
         // it.
         unsafe {
@@ -98,8 +130,15 @@ impl ReceiveBuffers {
     /// Returns the buffers' pages to the OS, which discards their content. This cannot race with a receive: the kernel
     /// fills buffers only while this thread is in `io_uring_enter`.
     pub fn release_pages(&mut self) {
-        // SAFETY: `self` owns the mapping, and the exclusive borrow rules out references into it.
-        unsafe { libc::madvise(self.data.cast(), DATA_BYTES, libc::MADV_DONTNEED) };
+        self.release_pages_from(0);
+    }
+
+    fn release_pages_from(&mut self, offset: usize) {
+        let start = offset.next_multiple_of(page_bytes() as usize);
+        if let Some(bytes) = DATA_BYTES.checked_sub(start) {
+            // SAFETY: the range is in the mapping that `self` owns, and the exclusive borrow rules out references into it.
+            unsafe { libc::madvise(self.data.add(start).cast(), bytes, libc::MADV_DONTNEED) };
+        }
     }
 
     /// Makes the recycled buffers available to the kernel.

@@ -164,7 +164,9 @@ impl Epoll {
                 set_nonblocking(fd);
                 self.set_read_op(fd, action, tag);
             }
-            Action::ReceiveMultishot | Action::Receive(..) => self.set_read_op(fd, action, tag),
+            Action::ReceiveMultishot | Action::ReceiveOnce | Action::Receive(..) => {
+                self.set_read_op(fd, action, tag)
+            }
             Action::Connect(address, length) => {
                 set_nonblocking(fd);
                 // Clear any stale state: a core that abandons its clients closes their sockets with operations pending,
@@ -255,7 +257,8 @@ impl Epoll {
         }
         if ready & (READABLE | ERROR_OR_HANGUP) != 0 {
             slot.read_op = slot.read_op.filter(|op| match *op {
-                (Action::ReceiveMultishot, tag) => self.receive_into_free_buffer(fd, tag),
+                (Action::ReceiveMultishot, tag) => self.receive_into_free_buffer(fd, tag, true),
+                (Action::ReceiveOnce, tag) => self.receive_into_free_buffer(fd, tag, false),
                 op => self.retry(fd, op),
             });
         }
@@ -274,8 +277,8 @@ impl Epoll {
         result.is_none()
     }
 
-    /// Receives from `fd` into one free buffer. Returns whether the multishot receive stays active.
-    fn receive_into_free_buffer(&mut self, fd: RawFd, tag: u64) -> bool {
+    /// Receives from `fd` into one free buffer. Returns whether the receive stays active.
+    fn receive_into_free_buffer(&mut self, fd: RawFd, tag: u64, is_multishot: bool) -> bool {
         let Some(&buffer) = self.free_buffers.last() else {
             self.events.push(Event::new_final(tag, -libc::ENOBUFS));
             return false;
@@ -292,13 +295,13 @@ impl Epoll {
                 self.events.push(Event {
                     tag,
                     result,
-                    has_more: true,
+                    has_more: is_multishot,
                     buffer: self.free_buffers.pop(),
                 });
-                if result as usize == BUFFER_BYTES {
+                if is_multishot && result as usize == BUFFER_BYTES {
                     self.sockets_with_data.push(fd);
                 }
-                true
+                is_multishot
             }
         }
     }
@@ -312,7 +315,7 @@ impl Epoll {
             for fd in std::mem::take(&mut self.sockets_with_data) {
                 if let Some((Action::ReceiveMultishot, tag)) = self.fd_state(fd).read_op
                     && !self.free_buffers.is_empty()
-                    && !self.receive_into_free_buffer(fd, tag)
+                    && !self.receive_into_free_buffer(fd, tag, true)
                 {
                     self.fd_state(fd).read_op = None;
                     self.arm(fd);

@@ -19,7 +19,9 @@ pub(in crate::rt) enum Action {
     /// Receives repeatedly into the core's pool of receive buffers, until the end of the stream, an error or a
     /// cancellation.
     ReceiveMultishot,
-    /// Cancels the accept or multishot operation with this tag.
+    /// Receives into one buffer of the pool.
+    ReceiveOnce,
+    /// Cancels the accept or the receive into the pool with this tag.
     Cancel(u64),
     /// Accepts one connection, with these flags of accept4(2).
     Accept(i32),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 
-use super::buffers::{BUFFER_COUNT, BUFFER_GROUP_ID, ReceiveBuffers};
+use super::buffers::{BUFFER_BYTES, BUFFER_COUNT, BUFFER_GROUP_ID, ReceiveBuffers};
 use super::op::{Action, Event, Op};
 use super::spin::BusyPoller;
 
@@ -58,7 +58,7 @@ impl Uring {
         // SAFETY: no extended argument is passed to `io_uring_enter`, and nothing is queued.
         match unsafe { submitter.enter::<()>(0, 0, GETEVENTS, None) } {
             Err(error) if !is_transient(&error) => return Err(error),
-            _ => buffers.provide_all(),
+            _ => buffers.circulate(0),
         }
         Ok(Uring {
             ring,
@@ -170,6 +170,10 @@ fn to_sqe(Op { fd, action }: Op) -> squeue::Entry {
     let fd = Fd(fd);
     match action {
         Action::ReceiveMultishot => opcode::RecvMulti::new(fd, BUFFER_GROUP_ID).build(),
+        Action::ReceiveOnce => opcode::Recv::new(fd, std::ptr::null_mut(), BUFFER_BYTES as u32)
+            .buf_group(BUFFER_GROUP_ID)
+            .build()
+            .flags(squeue::Flags::BUFFER_SELECT),
         Action::Cancel(tag) => opcode::AsyncCancel::new(tag).build(),
         Action::Accept(flags) => {
             opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut())

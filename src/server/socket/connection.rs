@@ -1,5 +1,7 @@
 //! One client connection: its input, replies and closing states.
 
+use std::sync::Arc;
+
 use crate::base::clock;
 use crate::base::limits::{
     INPUT_PAUSE_BYTES, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES, SHUTDOWN_LINGER_ACTIVITY_MS,
@@ -12,6 +14,7 @@ use crate::psync::Replica;
 use crate::rt::Ring;
 
 use super::input::QueryBuffer;
+use super::permits::Permit;
 use super::requests::{DecodeScratch, RequestReader};
 use super::transport::{BUFFER_BYTES_RETAINED, Transport};
 
@@ -42,6 +45,12 @@ pub struct Connection {
     requests: RequestReader,
     /// Received bytes that were not dispatched yet.
     input: QueryBuffer,
+    /// The permit for large input, granted or not.
+    pub permit: Option<Arc<Permit>>,
+    /// The connection is listed in `Connections::awaiting_permits`.
+    pub is_queued_for_permit: bool,
+    /// `Connections::receive_count` at the last input.
+    pub last_receive_number: u64,
     /// The client has closed its side: it sends nothing more.
     pub peer_closed: bool,
     /// The client may still be sending, so closing must linger: unread input would cause a TCP reset that discards the
@@ -81,6 +90,9 @@ impl Connection {
             phase: Phase::Open,
             requests: RequestReader::default(),
             input: QueryBuffer::default(),
+            permit: None,
+            is_queued_for_permit: false,
+            last_receive_number: 0,
             peer_closed: false,
             may_be_sending: false,
             is_pipelining: false,
@@ -122,9 +134,27 @@ impl Connection {
                 self.resume(id, engine, scratch);
             }
         }
-        if let Some(decoder) = self.requests.partial_request() {
+    }
+
+    /// The buffered input, and what a partly received argument still lacks.
+    #[inline]
+    pub fn declared_input_bytes(&self) -> usize {
+        let (decoder, bytes) = (self.requests.partial_request(), self.input.len());
+        bytes + decoder.map_or(0, |decoder| decoder.missing_bytes(bytes))
+    }
+
+    /// Allocates the rest of a partly received argument, unless that needs a permit.
+    pub fn reserve_input(&mut self) {
+        if let Some(decoder) = self.requests.partial_request()
+            && !self.awaits_permit()
+        {
             self.input.reserve_for_partial_request(decoder);
         }
+    }
+
+    pub fn awaits_permit(&self) -> bool {
+        let permit = self.permit.as_ref();
+        permit.is_some_and(|permit| !permit.is_granted())
     }
 
     /// Records that bytes have arrived. Returns whether they are wanted.
@@ -324,6 +354,7 @@ impl Connection {
     fn drop_input(&mut self) {
         self.may_be_sending |= !self.input.is_empty();
         self.input.clear();
+        self.permit = None;
         self.requests.clear();
     }
 
@@ -364,9 +395,11 @@ impl Connection {
             )
     }
 
-    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients.
+    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients, and for
+    /// those that wait for a permit.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
-        let is_waiting = self.client.is_blocked() || self.client.snapshot.is_some();
+        let is_waiting =
+            self.client.is_blocked() || self.client.snapshot.is_some() || self.awaits_permit();
         match is_waiting || self.client.session.role != Role::Normal {
             true => 0,
             false => now_ms.saturating_sub(self.client.session.last_active_ms),
@@ -374,9 +407,11 @@ impl Connection {
     }
 
     /// Whether to stop receiving because too much input is waiting to be dispatched. False if the input waits only
-    /// because the client has not read its replies: such a client may not read until it has sent all its requests.
+    /// because the client has not read its replies: such a client may not read until it has sent all its requests. A
+    /// permit comes regardless.
     pub fn should_pause_input(&self) -> bool {
-        self.is_waiting && self.input.len() > INPUT_PAUSE_BYTES && !self.is_output_full()
+        let is_backlogged = self.is_waiting && self.input.len() > INPUT_PAUSE_BYTES;
+        is_backlogged && !self.is_output_full() || self.awaits_permit()
     }
 
     /// Whether requests wait because the client does not read its replies.
@@ -411,6 +446,11 @@ impl Connection {
     pub fn release_buffers(&mut self) {
         self.client.release_buffers();
         self.transport.release_buffers();
+        self.release_input_buffer();
+    }
+
+    /// Frees the input buffer if it is empty.
+    pub fn release_input_buffer(&mut self) {
         self.input.shrink_to(0);
     }
 

@@ -45,6 +45,14 @@ pub struct Connections {
     pub(super) has_deferred_connections: bool,
     /// Connections whose multishot receive must be submitted again.
     pub(super) to_rearm: Vec<u64>,
+    /// The number of receives that have brought input.
+    pub(super) receive_count: u64,
+    /// Connections that are not read until they get a permit for large input.
+    pub(super) awaiting_permits: Vec<u64>,
+    /// Set while many connections wait for permits, and until this time on the monotonic clock.
+    pub(super) crowded_until_ms: Option<u64>,
+    /// The node's limit on large input.
+    pub(super) large_input_bytes_max: usize,
     /// Closing connections for `reap` to check.
     pub(super) to_reap: Vec<u64>,
     /// Closed connections whose client state, such as subscriptions, the engine has yet to clean up.
@@ -118,6 +126,10 @@ impl Connections {
             cancelled_waits: Vec::new(),
             has_deferred_connections: false,
             to_rearm: Vec::new(),
+            receive_count: 0,
+            awaiting_permits: Vec::new(),
+            crowded_until_ms: None,
+            large_input_bytes_max: usize::MAX,
             to_reap: Vec::new(),
             closed: Vec::new(),
             rejected_or_lingering_count: 0,

@@ -4,14 +4,14 @@ use std::os::fd::AsRawFd;
 
 use crate::base::clock;
 use crate::base::config::{Config, Name};
-use crate::base::limits::BUFFER_IDLE_MS;
+use crate::base::limits::{BUFFER_IDLE_MS, RECEIVE_BUFFERS_SHARE};
 use crate::base::metrics::Counters;
 use crate::client::{Client, ClientView, Clients, Flow, OutputState, WaitHandle};
 use crate::command::session::Role;
 use crate::data::acl::User;
 use crate::net::resp::Args;
 use crate::node::{Engine, Frontend};
-use crate::rt::{Completion, Ring};
+use crate::rt::{Completion, Ring, memory};
 
 use super::connection::Phase;
 use super::connections::{Connections, id_of, index_of};
@@ -126,6 +126,17 @@ impl Clients for Connections {
 }
 
 impl Connections {
+    /// Sizes the buffers for input by the effective `maxmemory`.
+    fn apply_memory_limit(&mut self, ring: &Ring, engine: &Engine) {
+        self.tick_permits(engine.memory_limit_bytes());
+        let memory_bytes = match engine.memory_limit_bytes() {
+            0 => memory::total_bytes(),
+            limit => limit,
+        };
+        let pool_bytes = RECEIVE_BUFFERS_SHARE.per_core(memory_bytes, engine.shard_count());
+        ring.size_buffer_pool(pool_bytes, self.count);
+    }
+
     /// Enforces the idle timeout and the output limits, and frees idle buffers.
     fn check_connection(&mut self, id: u64, now_ms: u64) {
         let (output_limits, timeout_ms) = (self.limits.output, self.limits.timeout_s * 1000);
@@ -181,6 +192,9 @@ impl Frontend for Connections {
     }
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
+        if !self.awaiting_permits.is_empty() && self.poll_permits(ring) {
+            engine.poll_for_memory();
+        }
         let mut any = self.rearm_receives(ring);
         if self.handoffs.has_pending() {
             any |= self.take_handoffs(ring, engine.now_ms());
@@ -206,6 +220,7 @@ impl Frontend for Connections {
                 continue;
             };
             connection.dirty = false;
+            connection.release_spent_permit();
             if connection.client.was_unblocked_by_replicaof {
                 connection.close_after_replies();
             }
@@ -247,6 +262,7 @@ impl Frontend for Connections {
     }
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
+        self.apply_memory_limit(ring, engine);
         for token in std::mem::take(&mut self.listeners_to_retry) {
             self.accept(ring, token);
         }

@@ -35,6 +35,7 @@ mod limits;
 mod listener;
 mod listening;
 mod memory;
+mod permits;
 mod requests;
 mod service;
 mod shared;

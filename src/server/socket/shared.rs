@@ -8,6 +8,7 @@ use crate::base::sync::Mutex;
 
 use super::events::{ConnectionEvent, ConnectionEvents};
 use super::memory::{ClientMemory, NodeClientMemory};
+use super::permits::Permits;
 
 /// The client counters that all cores share.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +20,7 @@ struct SharedClientsInner {
     last_client_id: AtomicU64,
     client_count: AtomicUsize,
     memory: Arc<NodeClientMemory>,
+    permits: Permits,
     is_watched: AtomicBool,
     watchers: Mutex<Vec<Weak<ConnectionEvents>>>,
 }
@@ -65,6 +67,10 @@ impl SharedClients {
     /// Adds a core to the accounting for `maxmemory-clients`.
     pub(super) fn register_core(&self) -> ClientMemory {
         ClientMemory::new(self.0.memory.clone())
+    }
+
+    pub(super) fn permits(&self) -> &Permits {
+        &self.0.permits
     }
 
     pub(super) fn remove_client(&self) {

@@ -6,7 +6,7 @@ use crate::node::Engine;
 use crate::rt::{Completion, Ring};
 
 use super::connection::{Connection, Phase};
-use super::connections::Connections;
+use super::connections::{Connections, index_of};
 
 impl Connections {
     #[inline]
@@ -53,11 +53,14 @@ impl Connections {
     ) {
         self.counters.socket_reads += 1;
         self.counters.input_bytes += *result.as_ref().unwrap_or(&0) as u64;
+        self.receive_count += u64::from(result.is_ok());
+        let receive_number = self.receive_count;
         if let Some(connection) = self.get(id) {
             connection.transport.receive_in_flight = more;
             match result {
                 Ok(0) => connection.on_eof(),
                 Ok(length) => {
+                    connection.last_receive_number = receive_number;
                     let session = connection.transport.session.take();
                     match (buffer, session) {
                         (Some(buffer), None) => ring.with_bytes(buffer, length, |bytes| {
@@ -99,16 +102,21 @@ impl Connections {
     #[inline]
     pub(super) fn after_receive(&mut self, ring: &Ring, id: u64, more: bool) {
         let query_bytes_max = self.limits.query_bytes_max;
+        let is_crowded = self.crowded_until_ms.is_some();
+        if self.get(id).is_some_and(|one| one.has_large_input()) {
+            self.request_permit(id);
+        }
         let Some(connection) = self.get(id) else {
             return;
         };
+        connection.reserve_input();
         let should_pause = connection.should_pause_input();
         let over_limit = connection.input_bytes() > query_bytes_max;
         let is_buffering = connection.input_bytes() > 0;
         let (is_open, peer_closed) = (connection.phase == Phase::Open, connection.peer_closed);
         let waits = connection.is_waiting;
         let was_queued = std::mem::replace(&mut connection.is_registered_as_waiting, waits);
-        if should_pause && more {
+        if more && (should_pause || is_crowded && !connection.has_large_input()) {
             ring.cancel_receive(connection.transport.descriptor(), id);
         } else if !more && !should_pause && !peer_closed {
             self.to_rearm.push(id);
@@ -129,15 +137,24 @@ impl Connections {
 
     /// Restarts the stopped receives of connections that may get more input. Returns whether any was restarted.
     pub(super) fn rearm_receives(&mut self, ring: &Ring) -> bool {
-        let mut any = false;
-        for id in std::mem::take(&mut self.to_rearm) {
+        let (mut any, mut ids) = (false, std::mem::take(&mut self.to_rearm));
+        // When buffers run out, the first receives take them all. So the connection that has waited longest goes first.
+        ids.sort_unstable_by_key(|id| {
+            let connection = self.entries[index_of(*id)].connection.as_ref();
+            connection.map(|one| one.last_receive_number)
+        });
+        let is_crowded = self.crowded_until_ms.is_some();
+        for id in ids {
             if let Some(connection) = self.get(id)
                 && !connection.transport.receive_in_flight
                 && !connection.peer_closed
                 && !connection.should_pause_input()
                 && connection.phase != Phase::Broken
             {
-                connection.transport.receive(ring, id);
+                match is_crowded && !connection.has_large_input() {
+                    true => connection.transport.receive_once(ring, id),
+                    false => connection.transport.receive(ring, id),
+                }
                 any = true;
             }
         }

@@ -60,6 +60,12 @@ impl Transport {
         ring.receive(self.socket.as_raw_fd(), id);
     }
 
+    /// Starts a receive into a single buffer.
+    pub fn receive_once(&mut self, ring: &Ring, id: u64) {
+        self.receive_in_flight = true;
+        ring.receive_once(self.socket.as_raw_fd(), id);
+    }
+
     /// Swaps `out` into the send buffer and starts a send. Returns false if `out` is empty or a send is in flight.
     #[inline]
     pub fn send(

@@ -4,6 +4,8 @@ mod large_checkpoints;
 mod logical_state;
 mod memory;
 mod memory_freed;
+mod memory_level;
+mod memory_overhead;
 mod memory_returned;
 mod min_durability;
 pub mod order;

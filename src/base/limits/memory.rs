@@ -1,0 +1,101 @@
+//! The shares of `maxmemory` that caches, buffers and queues may take.
+
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
+
+/// A bound that grows with the memory limit, from the least that keeps its user fast to the most that helps.
+#[derive(Debug, Clone, Copy)]
+pub struct MemoryShare {
+    divisor: u64,
+    pub bytes_min: usize,
+    pub bytes_max: usize,
+}
+
+impl MemoryShare {
+    /// The bound under a limit of `limit_bytes`; 0 means no limit.
+    pub fn of(self, limit_bytes: u64) -> usize {
+        self.per_core(limit_bytes, 1)
+    }
+
+    /// The bound for each of `cores` cores that divide the share. The minimum and maximum apply to each.
+    pub fn per_core(self, limit_bytes: u64, cores: usize) -> usize {
+        if limit_bytes == 0 {
+            return self.bytes_max;
+        }
+        let bytes = limit_bytes / self.divisor / cores as u64;
+        bytes.clamp(self.bytes_min as u64, self.bytes_max as u64) as usize
+    }
+}
+
+/// A core's submitted but unanswered write commands, at which its connections are paused. A single larger command is
+/// still accepted.
+pub const WRITES_IN_FLIGHT_SHARE: MemoryShare = MemoryShare {
+    divisor: 16,
+    bytes_min: 512 * KIB,
+    bytes_max: 64 * MIB,
+};
+
+/// The input of a node's connections that have more than [`LARGE_INPUT_BYTES_MIN`]. Further ones are not read until
+/// there is room. A single larger request is still accepted.
+pub const LARGE_INPUT_SHARE: MemoryShare = MemoryShare {
+    divisor: 32,
+    bytes_min: 4 * MIB,
+    bytes_max: usize::MAX,
+};
+
+/// The input that a connection may buffer without a permit: two receive buffers, so that ordinary requests need none.
+pub const LARGE_INPUT_BYTES_MIN: usize = 64 * KIB;
+
+/// How long a permit counts against [`LARGE_INPUT_SHARE`], so that a stalled sender holds up the others only briefly.
+pub const LARGE_INPUT_PERMIT_MS: u64 = 500;
+
+/// A core is crowded once this many of its connections wait for a permit, and for this long after. Each crowded period
+/// begins with a pass over all connections, so a few large requests must not cause one.
+pub const LARGE_INPUT_CROWD_MIN: usize = 3;
+pub const LARGE_INPUT_CROWDED_MS: u64 = 2000;
+
+/// A core's receive buffers, besides two for each connection. The kernel fills them in turn, so all become resident.
+pub const RECEIVE_BUFFERS_SHARE: MemoryShare = MemoryShare {
+    divisor: 128,
+    bytes_min: 512 * KIB,
+    bytes_max: 16 * MIB,
+};
+
+/// A node's `CLIENT TRACKING` table. The maximum is enough for several clients on each of a million keys, the default
+/// of `tracking-table-max-keys`. That setting counts neither clients nor key lengths.
+pub const TRACKING_TABLE_SHARE: MemoryShare = MemoryShare {
+    divisor: 8,
+    bytes_min: MIB,
+    bytes_max: 512 * MIB,
+};
+
+/// The readers in a shard's tracking table that a tick checks for closed connections: about 0.5 ms of work.
+pub const TRACKING_SWEEP_READERS_PER_TICK: usize = 16 * 1024;
+
+/// The compiled scripts and libraries of all Lua VMs. Each takes about 50 KB or more in every VM that has run it.
+pub const COMPILED_SCRIPTS_SHARE: MemoryShare = MemoryShare {
+    divisor: 16,
+    bytes_min: 2 * MIB,
+    bytes_max: 512 * MIB,
+};
+
+/// When memory is short, a compiled script is dropped once it has not run for this long, or at most twice as long.
+pub const COMPILED_SCRIPT_IDLE_MS: u64 = 1000;
+
+/// Memory is short within this fraction of the limit. Caches are trimmed from there, before a key is evicted.
+pub const MEMORY_SHORT_DIVISOR: u64 = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_divided_among_the_cores_within_its_bounds() {
+        let per_core = |limit, cores| WRITES_IN_FLIGHT_SHARE.per_core(limit, cores) / KIB;
+        assert_eq!(per_core(0, 128), 65_536);
+        assert_eq!(per_core(512 << 20, 1), 32_768);
+        assert_eq!(per_core(512 << 20, 16), 2048);
+        assert_eq!(per_core(512 << 20, 128), 512);
+        assert_eq!(per_core(u64::MAX, 1), 65_536);
+    }
+}
