@@ -1,0 +1,60 @@
+"""Peak resident memory and kept values of a full cache, under saturating writes of changing sizes with checkpoints.
+
+Each phase writes three times the limit in values of one size. The kept values are counted after each phase.
+"""
+
+import math
+import statistics
+from contextlib import ExitStack
+from pathlib import Path
+
+from . import harness
+
+# Each is just below a size class of both allocators, so that rounding does not decide the comparison.
+VALUE_BYTES = (1000, 16_000, 460, 100_000, 4000)
+PEAK_TARGET = 1.25
+KEPT_TARGET = 0.9
+
+
+def peak_bytes(server: harness.Server) -> int:
+    status = Path(f"/proc/{server.process.pid}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0]) * 1024
+
+
+def measure(server: harness.Server, limit_bytes: int) -> tuple[float, float]:
+    """The peak and the mean size of the kept values, as multiples of the limit."""
+    kept = []
+    for size in VALUE_BYTES:
+        requests = 3 * limit_bytes // size
+        load = ["-t", "set", "-r", 10**9, "-c", 30, "-P", math.ceil(8000 / size), "-d", size, "-n", requests]
+        harness.benchmark(server, [[str(word) for word in load]], "0,1")
+        lengths = [server.ask("STRLEN", server.ask("RANDOMKEY")) for _ in range(300)]
+        kept.append(server.ask("DBSIZE") * statistics.mean(lengths) / limit_bytes)
+    return peak_bytes(server) / limit_bytes, statistics.mean(kept)
+
+
+def main(words: list[str]) -> int:
+    parser = harness.parser(__doc__.splitlines()[0])
+    harness.add_peers(parser)
+    parser.add_argument("--megabytes", type=int, default=512, help="maxmemory")
+    parser.add_argument("--cores", type=int, nargs="+", default=[1, 16])
+    options = parser.parse_args(words)
+    limit_bytes = options.megabytes << 20
+    cache: list[object] = ["--maxmemory", limit_bytes, "--maxmemory-policy", "allkeys-lru"]
+    starts = {harness.peer_name(peer): (harness.peer, peer, cache) for peer in options.peers}
+    peers = list(starts)
+    for cores in options.cores:
+        starts[f"quorate, cores {cores}"] = (harness.quorate, options.quorate,
+                                             [*cache, "--durability", "low", "--cores", cores])
+    results: dict[str, list[tuple[float, float]]] = {name: [] for name in starts}
+    for _ in range(options.rounds):
+        for name, (start, binary, settings) in starts.items():
+            with ExitStack() as stack:
+                results[name].append(measure(start(stack, binary, settings, "0,1"), limit_bytes))
+    kept = {name: statistics.median(run[1] for run in runs) for name, runs in results.items()}
+    best = max(kept[name] for name in peers)
+    harness.header("server", f"peak / maxmemory (target {PEAK_TARGET})", "values / maxmemory",
+                   f"values / better peer's (target {KEPT_TARGET})")
+    for name, runs in results.items():
+        harness.row(name, statistics.median(run[0] for run in runs), kept[name], kept[name] / best)
+    return 0
