@@ -16,6 +16,7 @@ use crate::data::rdb::{
 };
 use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
 use crate::data::value::{ByteReader, Value, ValueRef, string_from_serialized};
+use crate::rt;
 use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
 use crate::storage::checkpoint::{CheckpointReader, Store};
 
@@ -87,8 +88,7 @@ impl SnapshotJob {
                 tracing::warn!("snapshot for {} failed: {why}", self.destination_name());
             }
         };
-        let thread = std::thread::Builder::new().name("full-sync".into());
-        let thread = thread.spawn(send).map_err(|error| error.to_string());
+        let thread = rt::spawn_thread("full-sync", send).map_err(|error| error.to_string());
         thread.map(drop)
     }
 

@@ -34,8 +34,9 @@ static GARBAGE_SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|
             PENDING_DROPS.fetch_sub(1, Ordering::Release);
         }
     };
-    let thread = std::thread::Builder::new().name("discard".into());
-    thread.spawn(free).is_ok().then_some(sender)
+    super::spawn_thread("discard", free)
+        .is_ok()
+        .then_some(sender)
 });
 
 /// Drops `garbage` on the background thread, or inline if its queue is full.
@@ -55,23 +56,10 @@ pub fn is_discarding() -> bool {
     !cfg!(feature = "sim") && PENDING_DROPS.load(Ordering::Acquire) > 0
 }
 
-/// [Unpins](unpin) this thread, and lowers its priority.
+/// Lowers this thread's priority.
 pub fn lower_priority() {
-    unpin();
     // SAFETY: only this thread's scheduling changes.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
-}
-
-/// Removes the CPU pinning that this thread inherited from a core thread.
-pub fn unpin() {
-    // SAFETY: `set` is plain data of the given size, and only this thread's scheduling changes. The main thread, whose
-    // mask is copied, is not pinned.
-    unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        if libc::sched_getaffinity(libc::getpid(), size_of_val(&set), &mut set) == 0 {
-            libc::sched_setaffinity(0, size_of_val(&set), &set);
-        }
-    }
 }
 
 /// Lets a core that shares a CPU with this thread run first. Unlike after [`lower_priority`], the thread keeps a

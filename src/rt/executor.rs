@@ -12,7 +12,7 @@ use io_uring::IoUring;
 use pin_project_lite::pin_project;
 
 use super::backend::Backend;
-use super::local;
+use super::{cpus, local};
 
 /// The size of glommio's registered buffers. They are unused, so this is the minimum.
 const GLOMMIO_IO_MEMORY_BYTES: usize = 64 * 1024;
@@ -43,6 +43,8 @@ impl Executor {
         }
         // Probe first: glommio panics if it cannot create a ring.
         drop(IoUring::new(2)?);
+        // glommio starts a thread for blocking calls.
+        let _unpinned = cpus::unpin();
         let made = LocalExecutorBuilder::default()
             .io_memory(GLOMMIO_IO_MEMORY_BYTES)
             .ring_depth(GLOMMIO_RING_DEPTH)

@@ -179,9 +179,7 @@ fn spawn_helper_thread() -> Sender<Box<dyn FnOnce() + Send>> {
     // The queue is bounded by the number of tasks that await a job.
     let (sender, receiver) = unbounded::<Box<dyn FnOnce() + Send>>();
     let help = move || receiver.into_iter().for_each(|work| work());
-    let started = std::thread::Builder::new()
-        .name("helper".into())
-        .spawn(help);
+    let started = super::spawn_thread("helper", help);
     if let Err(error) = started {
         tracing::error!("cannot spawn a thread for blocking I/O: {error}");
     }

@@ -14,6 +14,7 @@
 //! Invariants
 //! - Only this module uses `glommio::`.
 //! - All cores of a node have the same backend, and nothing outside this module depends on which backend that is.
+//! - Every thread is started by [`spawn_thread`], or by a library under [`cpus::unpin`], so none inherits a core's CPU.
 //! - Only the thread that created a ring submits to it (SINGLE_ISSUER).
 //! - A buffer that the kernel may write to or read from is owned by the ring until its completion.
 //! - A core marks itself as parked before its final check of its queues, so any later push to one of them wakes it.
@@ -25,6 +26,7 @@
 
 pub mod allocator;
 pub mod backend;
+mod background;
 pub mod blocking;
 pub mod cgroup;
 mod core_instant;
@@ -62,13 +64,15 @@ pub mod socket;
 pub mod test_rng;
 mod threads;
 pub mod timer;
+pub mod topology;
 
 pub use allocator::{AllocatorHooks, CountingAllocator};
 pub use backend::{Backend, Runtime};
+pub use background::{spawn_scoped_thread, spawn_thread};
 pub use core_instant::CoreInstant;
 pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
-pub use discard::{defer_to_cores, discard, is_discarding, lower_priority, unpin};
+pub use discard::{defer_to_cores, discard, is_discarding, lower_priority};
 pub use executor::{count_polls, sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
 pub use park::{Doorbell, Parker};

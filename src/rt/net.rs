@@ -313,14 +313,12 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     let (sender, receiver) = oneshot::channel();
     let name = host.to_string();
-    std::thread::Builder::new()
-        .name("resolve".to_string())
-        .spawn(move || {
-            let found = std::net::ToSocketAddrs::to_socket_addrs(&(name.as_str(), port));
-            drop(lookup);
-            // The caller's future may have been dropped.
-            let _ = sender.send(found.map(Vec::from_iter));
-        })?;
+    super::spawn_thread("resolve", move || {
+        let found = std::net::ToSocketAddrs::to_socket_addrs(&(name.as_str(), port));
+        drop(lookup);
+        // The caller's future may have been dropped.
+        let _ = sender.send(found.map(Vec::from_iter));
+    })?;
     let found = super::file::receive_from_thread(receiver).await;
     let found = found.unwrap_or_else(|| Err(io::Error::other("DNS lookup aborted")))?;
     if found.is_empty() {

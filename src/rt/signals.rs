@@ -53,8 +53,5 @@ pub fn before_termination(cleanup: fn()) -> std::io::Result<()> {
             libc::raise(signal);
         }
     };
-    std::thread::Builder::new()
-        .name("signals".into())
-        .spawn(handle)
-        .map(drop)
+    super::spawn_thread("signals", handle).map(drop)
 }

@@ -17,6 +17,7 @@ use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
 
 use crate::base::disk;
 use crate::base::error::{Fatal, find_os_error};
+use crate::rt;
 
 /// Opens or creates the database in `path`. Blocks.
 ///
@@ -30,6 +31,8 @@ pub fn open(
     configure: impl Fn(DatabaseBuilder<Database>) -> DatabaseBuilder<Database>,
 ) -> Result<Database, Fatal> {
     let open = |path: &Path| {
+        // fjall starts its worker threads here.
+        let _unpinned = rt::cpus::unpin();
         configure(Database::builder(path))
             .open()
             .map_err(|error| to_fatal(path, error))

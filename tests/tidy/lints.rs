@@ -117,6 +117,37 @@ fn non_test_code_has_only_allowed_panics() {
     assert_no_violations("panics in the product", violations);
 }
 
+/// Calls that start threads, each with the only file that may make it. There the threads are kept off the CPU of a
+/// pinned core (`src/rt/cpus.rs`). A single-threaded tokio runtime starts threads only from the one that drives it,
+/// which is never a core.
+const THREAD_STARTING_CALLS: &[(&str, Option<&str>)] = &[
+    ("thread::Builder", Some("src/rt/background.rs")),
+    ("thread::{Builder", Some("src/rt/background.rs")),
+    (".spawn_scoped(", Some("src/rt/background.rs")),
+    ("LocalExecutorBuilder", Some("src/rt/executor.rs")),
+    ("Database::builder", Some("src/storage/lsm.rs")),
+    ("thread::spawn", None),
+    ("scope.spawn(", None),
+    ("pthread_create", None),
+    ("new_multi_thread", None),
+];
+
+#[test]
+fn threads_are_started_only_where_their_cpus_are_set() {
+    let mut violations = Vec::new();
+    for file in sources("src") {
+        for (line_number, line) in file.non_test_code_lines() {
+            let is_misplaced = |(call, path): &(&str, Option<&str>)| {
+                line.contains(call) && *path != Some(file.path.as_str())
+            };
+            if THREAD_STARTING_CALLS.iter().any(is_misplaced) {
+                violations.push(format!("{}:{line_number}: {}", file.path, line.trim()));
+            }
+        }
+    }
+    assert_no_violations("use `rt::spawn_thread`", violations);
+}
+
 /// The only file that may call a command's handler.
 const COMMAND_RUNNER_PATH: &str = "src/command/runner.rs";
 

@@ -9,6 +9,7 @@ use crate::base::address::NodeAddress;
 use crate::base::config::{Config, Consistency, Durability};
 use crate::base::error::{Fatal, os_error_hint};
 use crate::net::discovery::{self, Discover};
+use crate::rt;
 use crate::server::assembly::Parts;
 use crate::server::assembly::placement;
 use crate::server::socket::Listening;
@@ -237,9 +238,7 @@ fn start_supervised(parts: Parts) -> Result<Node, Fatal> {
         }
         Err(error) => drop(started.send(Err(error))),
     };
-    std::thread::Builder::new()
-        .name("node".into())
-        .spawn(supervisor)
+    rt::spawn_thread("node", supervisor)
         .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error))))?;
     let died = || Fatal::Setup("the node's startup thread panicked".into());
     outcome.recv().map_err(|_| died())?

@@ -76,6 +76,11 @@ impl Node {
         self.0.lifecycle.on_exit(Box::new(cleanup));
     }
 
+    /// The CPUs for the node's threads other than its cores. Empty if it is not pinned.
+    pub(in crate::api) fn background_cpus(&self) -> &[usize] {
+        &self.0.background_cpus
+    }
+
     /// Returns a builder with the default settings.
     pub fn builder() -> Builder {
         Builder::default()

@@ -16,6 +16,7 @@ use crate::base::limits::DATABASES;
 use crate::base::sync::block_on;
 use crate::command::session::TOOL_CLIENT_NAME;
 use crate::raft::Role;
+use crate::rt;
 use crate::server::inprocess::{Error, Reply};
 
 use super::node::Node;
@@ -52,7 +53,7 @@ impl Ready {
         // No executor's timer can be assumed, so a thread keeps the time. Dropping `cancel` ends it early.
         let (cancel, cancelled) = mpsc::channel::<Infallible>();
         let (expire, expired) = oneshot::channel::<Infallible>();
-        let timer = std::thread::Builder::new().spawn(move || {
+        let timer = rt::spawn_thread("ready-timeout", move || {
             let _ = cancelled.recv_timeout(timeout);
             drop(expire);
         });

@@ -27,7 +27,7 @@ use crate::base::config::Config;
 use crate::base::error::{Fatal, os_error_hint};
 use crate::net::tls::Credentials;
 use crate::rt::socket::set_timeout;
-use crate::rt::{descriptor_budget, lower_priority};
+use crate::rt::{self, descriptor_budget, lower_priority};
 
 use super::auth::ConnectionInfo;
 use super::connections::{ConnectionEntry, ConnectionTable};
@@ -92,12 +92,12 @@ impl Server {
         let (close, closed) = mpsc::channel::<Infallible>();
         let served = node.clone();
         let run = move || {
+            let _confined = rt::cpus::confine(served.background_cpus());
             lower_priority();
             LocalSet::new().block_on(&runtime, self.run(served, stopped));
             drop(close);
         };
-        let thread = std::thread::Builder::new().name("http".into());
-        thread.spawn(run).map_err(failed)?;
+        rt::spawn_thread("http", run).map_err(failed)?;
         // An application may start another node on this port as soon as this one has stopped.
         node.on_exit(move || {
             drop(stop);

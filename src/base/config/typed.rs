@@ -417,8 +417,8 @@ impl Config {
         })
     }
 
-    /// The number of cores: `cores`, or else the length of `core-list`. `None` selects the default: one core per
-    /// available CPU, except that a machine with two CPUs uses a single core.
+    /// The number of cores: `cores`, or else the length of `core-list`. `None` selects the default, which
+    /// depends on the machine.
     pub fn cores(&self) -> Option<usize> {
         match (self.int_value(Name::Cores), self.core_list().len()) {
             (0, 0) => None,

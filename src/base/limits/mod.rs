@@ -13,6 +13,7 @@
 //! - `receipts.rs`: the stored replies of `WITH ONCE`
 //! - `replicaof.rs`: replication from another server (`REPLICAOF`)
 //! - `groups.rs`: partitioning
+//! - `cores.rs`: the automatic number of cores
 //! - `descriptors.rs`: open files
 //! - `restart.rs`: crashes and clocks
 //! - `handoff.rs`: sending clients to another node
@@ -33,6 +34,7 @@
 
 mod apply;
 mod archive;
+mod cores;
 mod descriptors;
 mod disk;
 mod eventual;
@@ -53,6 +55,7 @@ mod snapshot;
 
 pub use apply::*;
 pub use archive::*;
+pub use cores::*;
 pub use descriptors::*;
 pub use disk::*;
 pub use eventual::*;

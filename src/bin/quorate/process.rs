@@ -4,11 +4,11 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use quorate::api::embed::placement::Placement;
 use quorate::api::embed::{self, Parts};
 use quorate::api::http;
 use quorate::base::config::{Config, Logging, RecoveryOptions, Startup, VERSION};
 use quorate::base::error::Fatal;
-use quorate::base::layout::Layout;
 use quorate::command;
 use quorate::node;
 use quorate::rt::signals::BlockedSignals;
@@ -83,12 +83,13 @@ fn run(config: Config) -> Result<(), Fatal> {
     lsm::install_panic_hook();
     let listening = Listening::of(&config)?;
     let http = http::Server::of(&config)?;
-    let (layout, cpus) = embed::placement::of_server(&config);
+    let placement = embed::placement::of_server(&config);
+    let layout = placement.layout;
     // Startup is complete after `cores + 1` steps: each core opens its listeners, and this thread writes the pid file.
     let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
     // A dedicated thread handles signals. All other threads inherit the blocked mask.
     let signals = BlockedSignals::block([libc::SIGTERM, libc::SIGINT, libc::SIGHUP]);
-    log_startup_summary(&config, layout, &cpus, &listening);
+    log_startup_summary(&config, &placement, &listening);
     if let Some(http) = &http {
         tracing::info!("HTTP on {http}");
     }
@@ -96,7 +97,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let (node, running) = embed::start(Parts {
         config,
         layout,
-        cpus,
+        cpus: placement.cpus,
         listening,
         service: Some(service.clone()),
     })?;
@@ -120,8 +121,7 @@ fn run(config: Config) -> Result<(), Fatal> {
         tracing::info!("received a second signal: not waiting for clients to move");
         stop_now();
     };
-    let waiting = std::thread::Builder::new().name("signals".into());
-    let waiting = waiting.spawn(handle_signals);
+    let waiting = rt::spawn_thread("signals", handle_signals);
     waiting.map_err(|error| {
         Fatal::Setup(format!("cannot start the signal handler thread: {error}"))
     })?;
@@ -133,8 +133,16 @@ fn run(config: Config) -> Result<(), Fatal> {
 }
 
 /// Logs the version, listen addresses, core layout, durability and consistency levels, and configuration warnings.
-fn log_startup_summary(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
+fn log_startup_summary(config: &Config, placement: &Placement, listening: &Listening) {
     tracing::info!("quorate {VERSION} on {listening}");
+    let Placement {
+        layout,
+        cpus,
+        reason,
+    } = placement;
+    if let Some(reason) = reason {
+        tracing::info!("{reason}");
+    }
     let raft = if layout.dedicated {
         "one dedicated to Raft"
     } else {
@@ -143,7 +151,7 @@ fn log_startup_summary(config: &Config, layout: Layout, cpus: &[usize], listenin
     let pinned = if cpus.is_empty() {
         "not pinned".to_string()
     } else {
-        format!("pinned to {cpus:?}")
+        format!("pinned to CPUs {}", rt::cpus::format_list(cpus))
     };
     match (layout.cores, layout.shards) {
         (1, _) => tracing::info!("1 core, 1 shard, {pinned}"),

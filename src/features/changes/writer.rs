@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
 use crate::base::sync::Mutex;
+use crate::rt;
 
 use super::buffer::{ChangeBuffer, ShardReport};
 use super::consumer::{Consumer, FeedRequest};
@@ -55,8 +56,7 @@ impl FeedWriter {
             is_withheld: false,
             queued_bytes: queued_bytes.clone(),
         };
-        let builder = std::thread::Builder::new().name("changes".into());
-        let thread = builder.spawn(move || thread.run(&receiver))?;
+        let thread = rt::spawn_thread("changes", move || thread.run(&receiver))?;
         Ok(FeedWriter {
             sender,
             queued_bytes,

@@ -26,6 +26,7 @@ use std::time::Duration;
 use crate::base::address::NodeAddress;
 use crate::base::config::redact;
 use crate::base::sync::Mutex;
+use crate::rt;
 
 /// The polling intervals before and after the node has joined a cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -146,9 +147,7 @@ impl PeerDiscovery {
         let found = Arc::new(Mutex::new(DiscoveryState::default()));
         let (shared, local) = (Arc::downgrade(&found), local.clone());
         let failed = |error: io::Error| format!("cannot spawn the discovery thread: {error}");
-        let thread = std::thread::Builder::new().name("discovery".into());
-        thread
-            .spawn(move || poll_sources(sources, &shared, &local))
+        rt::spawn_thread("discovery", move || poll_sources(sources, &shared, &local))
             .map_err(failed)?;
         Ok(PeerDiscovery(found))
     }

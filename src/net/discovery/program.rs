@@ -4,6 +4,8 @@ use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::rt;
+
 use super::{Discover, SOURCE_TIMEOUT};
 
 /// Maximum amount of output that is read.
@@ -41,13 +43,14 @@ impl Discover for ExecSource {
             .stdout
             .take()
             .ok_or("the program has no standard output")?;
-        let read = std::thread::spawn(move || {
+        let read = rt::spawn_thread("discovery", move || {
             let mut text = String::new();
             output
                 .take(OUTPUT_BYTES_MAX)
                 .read_to_string(&mut text)
                 .map(|_| text)
         });
+        let read = read.map_err(|error| format!("cannot spawn a thread: {error}"))?;
         let started = Instant::now();
         let status = loop {
             match running.0.try_wait().map_err(|error| error.to_string())? {

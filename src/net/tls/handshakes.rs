@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::limits::TLS_HANDSHAKE_TIMEOUT_MS;
 use crate::base::sync::Mutex;
-use crate::rt::{descriptor_budget, lower_priority};
+use crate::rt::{self, descriptor_budget, lower_priority};
 
 use super::certificate::UserField;
 use super::{Credentials, Handshake, Session};
@@ -70,8 +70,7 @@ impl HandshakeThreadHandle {
         let wake_rx = self.0.wake_rx.lock().take();
         if let Some(wake_rx) = wake_rx {
             let (shared, credentials) = (self.0.shared.clone(), self.0.credentials.clone());
-            let thread = std::thread::Builder::new().name("handshakes".into());
-            thread.spawn(move || {
+            rt::spawn_thread("handshakes", move || {
                 lower_priority();
                 HandshakeThread::new(shared, wake_rx, credentials).run();
             })?;

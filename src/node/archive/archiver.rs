@@ -65,7 +65,6 @@ struct Archiver<'l> {
 }
 
 pub fn run(link: &Link) {
-    rt::unpin();
     rt::defer_to_cores();
     let (mut location, mut archiver) = (None, None::<Archiver<'_>>);
     loop {

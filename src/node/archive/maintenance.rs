@@ -12,6 +12,7 @@ use crate::base::limits::{
     ARCHIVE_MAINTENANCE_INTERVAL_MS,
 };
 use crate::base::sync::Mutex;
+use crate::rt;
 use crate::storage::archive::{BaseName, GroupFolder, Head, Inventory, ObjectHeader};
 
 use super::link::{BaseSource, Link, Request, STOPPED_ERROR};
@@ -140,10 +141,7 @@ impl Maintenance {
             Some(base) => job.store_base(base),
             None => job.run(),
         };
-        match std::thread::Builder::new()
-            .name("archive-base".into())
-            .spawn(run)
-        {
+        match rt::spawn_thread("archive-base", run) {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => self.error = Some(format!("cannot spawn the thread for bases: {error}")),
         }

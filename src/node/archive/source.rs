@@ -99,9 +99,7 @@ impl ArchiveSource {
             directory_id: directory_id(config.dir()),
             settings,
         };
-        let thread = std::thread::Builder::new()
-            .name("archive".into())
-            .spawn(move || archiver::run(&link));
+        let thread = rt::spawn_thread("archive", move || archiver::run(&link));
         let source = Rc::new(ArchiveSource {
             group: group.clone(),
             log: log.clone(),

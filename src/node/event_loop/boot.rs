@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `core-0` .. | run the event loops, one for each core |
 //! | `load` | loads the checkpoint at startup |
+//! | `checkpoint-read` | reads a part of a checkpoint, to load or verify it |
 //! | `checkpoint` | writes checkpoints |
 //! | `checkpoint-export` | reads the local checkpoint to send it to another node |
 //! | `checkpoint-supply` | reads a checkpoint received from another node, and feeds it to the shards |
@@ -80,7 +81,7 @@ pub struct Running {
 pub fn start<F, M>(
     config: Config,
     layout: Layout,
-    cpus: Vec<usize>,
+    cpus: &[usize],
     tls: Arc<Credentials>,
     frontend: M,
 ) -> Result<Running, Fatal>
@@ -101,7 +102,7 @@ where
         .map(|_| Doorbell::new())
         .collect::<Result<Vec<_>, _>>();
     let doorbells = doorbells.map_err(setup)?;
-    let cores = CoreThread::start_all(configured_backend(&config), &doorbells);
+    let cores = CoreThread::start_all(configured_backend(&config), &doorbells, cpus);
     let (backend, cores) = cores.map_err(Fatal::Setup)?;
     let (sender, events) = unbounded();
     let handoff = Arc::new(SharedHandoff::new(layout.cores));
@@ -129,7 +130,6 @@ where
         let start = CoreStartParams {
             core,
             layout,
-            cpu: cpus.get(core).copied(),
             config: config.clone(),
             chunks: loads[core].take(),
             loaded_checkpoint_index: loaded_checkpoint_index.clone(),
@@ -212,9 +212,7 @@ fn spawn_checkpoint_loader(
         Ok(store)
     };
     let run = move || drop(done.send(load()));
-    std::thread::Builder::new()
-        .name("load".into())
-        .spawn(run)
+    rt::spawn_thread("load", run)
         .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error))))?;
     Ok((receivers, store))
 }
@@ -293,7 +291,6 @@ impl Running {
 struct CoreStartParams {
     core: usize,
     layout: Layout,
-    cpu: Option<usize>,
     config: Config,
     /// The shard's part of the checkpoint, if the core has a shard.
     chunks: Option<Receiver<Vec<u8>>>,
@@ -332,11 +329,6 @@ impl CoreStartParams {
                 ))
             })?),
         };
-        if let Some(cpu) = self.cpu
-            && let Err(error) = rt::cpus::pin(cpu)
-        {
-            tracing::warn!("cannot pin core {} to CPU {cpu}: {error}", self.core);
-        }
         runtime.run(async |ring| self.serve(ring, mesh, shard, store, frontend).await)
     }
 

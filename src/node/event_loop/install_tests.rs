@@ -149,7 +149,7 @@ impl TestNode {
         let node = start(
             config,
             Layout::new(shards, false),
-            Vec::new(),
+            &[],
             Default::default(),
             front,
         )?;

@@ -12,6 +12,7 @@ use crate::command::{CATALOG_CHANGE_ID, mutation};
 use crate::node::cluster::membership::{self, BootstrapMode};
 use crate::node::order::entry;
 use crate::raft::{Committed, EntryDecoder, SurvivorState};
+use crate::rt;
 use crate::rt::failpoint;
 use crate::storage::log::directory::{contents, remove, sync};
 use crate::storage::log::{self, Log};
@@ -34,8 +35,13 @@ pub fn discard_if_never_written(config: &Config) -> Result<(), Fatal> {
             check_or_init(directory)?;
             // The caller's thread may have a runtime already.
             let examine = || run_offline(config, examine_log(config));
-            let examined = std::thread::scope(|scope| scope.spawn(examine).join());
-            if examined.map_err(|_| Fatal::Setup("cannot read the log".into()))?? {
+            let examined = std::thread::scope(|scope| {
+                rt::spawn_scoped_thread(scope, "load", examine)
+                    .ok()?
+                    .join()
+                    .ok()
+            });
+            if examined.ok_or_else(|| Fatal::Setup("cannot read the log".into()))?? {
                 return Standalone::Written.write(directory).map_err(failed);
             }
             membership::check_listed_in_peers(config)?;

@@ -19,6 +19,7 @@ use crate::data::value::{DeserializeError, Digest};
 use crate::net::resp::{Args, Reply};
 use crate::node::cluster::digests::{DigestSample, Mark, OwnSamples};
 use crate::node::order::entry;
+use crate::rt;
 use crate::shard::{
     Caller, DeliveredBatch, Delivery, Fences, Host, PlanOptions, Router, Shard, ShardMessage,
     WaiterId,
@@ -95,9 +96,7 @@ impl Replay {
                 }
                 (shard.keyspace_mut().take(), shard.catalog().clone())
             };
-            let thread = std::thread::Builder::new()
-                .name(format!("shard-{id}"))
-                .spawn(run);
+            let thread = rt::spawn_thread(&format!("shard-{id}"), run);
             replay
                 .threads
                 .push(thread.map_err(|error| format!("cannot start a shard: {error}"))?);

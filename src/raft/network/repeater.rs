@@ -148,9 +148,9 @@ impl HeartbeatRepeater {
         if thread.is_none() {
             let (sender, receiver) = unbounded();
             let keepalive = self.keepalive.clone();
-            let spawned = std::thread::Builder::new()
-                .name("heartbeat".into())
-                .spawn(move || heartbeat_loop(&receiver, &keepalive, period));
+            let spawned = rt::spawn_thread("heartbeat", move || {
+                heartbeat_loop(&receiver, &keepalive, period)
+            });
             if let Err(error) = spawned {
                 return tracing::warn!("cannot start the heartbeat thread: {error}");
             }

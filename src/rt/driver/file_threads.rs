@@ -5,8 +5,8 @@ use std::thread::JoinHandle;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 
 use super::op::{Action, Event, Op, syscall_result};
-use crate::rt::cpus;
 use crate::rt::park::Doorbell;
+use crate::rt::spawn_thread;
 
 /// Maximum number of threads per core. There are several, so that a write need not wait for another operation's fsync.
 /// The Raft log has only a few writes and fsyncs in flight.
@@ -71,13 +71,12 @@ impl FileThreads {
         let (pending, done) = (self.job_receiver.clone(), self.completions.0.clone());
         let doorbell = self.doorbell.clone();
         let work = move || {
-            cpus::unpin();
             for job in pending {
                 let _ = done.send(run_job(job));
                 doorbell.ring();
             }
         };
-        let thread = std::thread::Builder::new().name("file".into()).spawn(work);
+        let thread = spawn_thread("file", work);
         self.threads.extend(thread);
     }
 }

@@ -5,11 +5,12 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
-use io_uring::{IoUring, cqueue, opcode, squeue};
+use io_uring::{IoUring, Submitter, cqueue, opcode, squeue};
 
 use super::buffers::{BUFFER_BYTES, BUFFER_COUNT, BUFFER_GROUP_ID, ReceiveBuffers};
 use super::op::{Action, Event, Op};
 use super::spin::BusyPoller;
+use crate::rt::cpus;
 
 /// The submission queue size: how many operations one event-loop iteration can queue before it must enter the kernel.
 const SQ_ENTRIES: u32 = 1024;
@@ -28,6 +29,26 @@ pub(in crate::rt) struct Uring {
     doorbell_fd: RawFd,
     /// Whether a multishot poll is active on the doorbell, the eventfd through which other threads wake this core.
     is_doorbell_polled: bool,
+}
+
+/// Keeps a pinned core's kernel workers, which run its file operations that block, on its background CPUs. Depending on
+/// the kernel's version, they would otherwise share the core's CPU, or use any, even an isolated one.
+fn confine_kernel_workers(submitter: &Submitter<'_>) {
+    let background = cpus::kernel_worker_cpus();
+    if background.is_empty() {
+        return;
+    }
+    // SAFETY: all zeros is a valid, empty `cpu_set_t`.
+    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    for cpu in background {
+        if cpu < 8 * size_of_val(&set) {
+            // SAFETY: the set has a bit for `cpu`.
+            unsafe { libc::CPU_SET(cpu, &mut set) };
+        }
+    }
+    if let Err(error) = submitter.register_iowq_aff(&set) {
+        tracing::debug!("cannot set the CPU affinity of io_uring's workers: {error}");
+    }
 }
 
 impl Uring {
@@ -60,6 +81,7 @@ impl Uring {
             Err(error) if !is_transient(&error) => return Err(error),
             _ => buffers.circulate(0),
         }
+        confine_kernel_workers(&submitter);
         Ok(Uring {
             ring,
             doorbell_fd,

@@ -20,6 +20,7 @@ use crate::base::slot_set::SlotSet;
 use crate::base::sync::{Mutex, unpoisoned};
 use crate::psync::{GROUPS_FORMING_ERROR, Pipe, PipeReader};
 use crate::raft::NOTHING_APPLIED_ERROR;
+use crate::rt;
 use crate::storage::backup_store::{self, CopyStats, Location, StoredBackup};
 
 /// The delay before a failed backup is retried.
@@ -121,8 +122,7 @@ impl BackupScheduler {
             return Ok(());
         }
         let backups = self.clone();
-        let thread = std::thread::Builder::new().name("backups".into());
-        thread.spawn(move || backups.run()).map(drop)
+        rt::spawn_thread("backups", move || backups.run()).map(drop)
     }
 
     fn run(&self) {

@@ -12,6 +12,7 @@ use crate::command::SOURCE_BATCH_ID;
 use crate::features::replicaof::{BatchResult, Cluster, run_replication};
 use crate::net::resp_client::Endpoint;
 use crate::net::tls::Settings;
+use crate::rt;
 use crate::server::inprocess::{Call, CallOrigin, CallQueue, Reply, Request};
 
 /// State shared between the replication thread and the Raft core (the event-loop thread that runs Raft).
@@ -71,8 +72,7 @@ impl ReplicaofThread {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn spawn(self) -> std::io::Result<()> {
-        let thread = std::thread::Builder::new().name("replicaof".into());
-        thread.spawn(move || run_replication(&self)).map(drop)
+        rt::spawn_thread("replicaof", move || run_replication(&self)).map(drop)
     }
 }
 

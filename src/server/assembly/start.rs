@@ -18,6 +18,7 @@ use crate::server::socket::{ConnectionLimits, Connections, HandoffQueue, Listeni
 use super::frontends::{Frontends, StatePublisher};
 use super::lifecycle::Lifecycle;
 use super::node_state::NodeState;
+use super::placement;
 use super::replicaof_thread::ReplicaofThread;
 
 /// The inputs for starting a node.
@@ -47,6 +48,8 @@ pub(crate) struct NodeHandle {
     /// Each core's queue of new connections, through which `Node::connect` passes it a socket.
     pub handoffs: Vec<HandoffQueue>,
     pub layout: Layout,
+    /// The CPUs for threads other than the cores. Empty if the node is not pinned.
+    pub background_cpus: Vec<usize>,
     pub lifecycle: Arc<Lifecycle>,
     pub node_state: Arc<NodeState>,
     /// The writer of the change feed, if the feed is enabled.
@@ -77,6 +80,9 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
         service,
     } = parts;
     fit_maxclients_to_fd_limit(&mut config, layout)?;
+    let background_cpus = placement::background_cpus(layout, &cpus);
+    // Every thread of the node descends from this one, and so starts on these CPUs.
+    let _confined = rt::cpus::confine(&background_cpus);
     command::skip_scripts_in_entry(config.skip_scripts_of_entry());
     let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
     let lifecycle = Arc::new(Lifecycle::default());
@@ -114,7 +120,7 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
         }
     };
     node_state.configure(&config);
-    let running = node::start(config, layout, cpus, tls, make_frontends)?;
+    let running = node::start(config, layout, &cpus, tls, make_frontends)?;
     for (core, doorbell) in running.doorbells().iter().enumerate() {
         queues[core].set_doorbell(doorbell.clone());
         handoffs[core].set_doorbell(doorbell.clone());
@@ -131,6 +137,7 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
         queues: queues.clone(),
         handoffs,
         layout,
+        background_cpus,
         lifecycle: lifecycle.clone(),
         node_state: node_state.clone(),
         changes: running.changes(),

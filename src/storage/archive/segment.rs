@@ -20,6 +20,7 @@ use crate::base::limits::{
     ARCHIVE_BLOCK_BYTES, ARCHIVE_COMPRESSION_CPU_PERCENT, ARCHIVE_PREFETCH_SEGMENTS,
     ARCHIVE_SEGMENT_BYTES,
 };
+use crate::rt;
 use crate::rt::memory::ExemptBytes;
 use crate::storage::backup_store::Location;
 use crate::storage::log::{Position, Record};
@@ -266,7 +267,7 @@ impl RecordReader {
         {
             if number == self.downloads.len() && earlier_bytes < 2 * ARCHIVE_SEGMENT_BYTES as u64 {
                 let (folder, name) = (self.folder.clone(), name.to_string());
-                let thread = std::thread::Builder::new().spawn(move || folder.download(&name));
+                let thread = rt::spawn_thread("download", move || folder.download(&name));
                 self.downloads.push_back(
                     thread.map_err(|error| format!("cannot start a download: {error}"))?,
                 );

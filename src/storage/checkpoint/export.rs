@@ -15,6 +15,7 @@ use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_EXPORT_MESSAGES;
 use crate::base::sync::{Mutex, unpoisoned};
 use crate::data::value::chunk::{ENTRY_KEY_OFFSET, ValueStart};
+use crate::rt;
 use crate::rt::WakeRegistration;
 
 use super::database::CheckpointDb;
@@ -187,7 +188,7 @@ impl Drop for Export {
         if let Some(checkpoint) = self.checkpoint.take() {
             // Dropping the last reference to the fjall keyspace of a superseded checkpoint deletes its files, which
             // must not block an executor.
-            let _ = std::thread::Builder::new().spawn(move || drop(checkpoint));
+            let _ = rt::spawn_thread("checkpoint-drop", move || drop(checkpoint));
         }
     }
 }
@@ -195,10 +196,7 @@ impl Drop for Export {
 impl PinnedCheckpoint {
     fn spawn_reader(self, queue: Arc<FrameQueue>) -> io::Result<()> {
         let read = move || queue.close(self.read_into_queue(&queue).map_err(io::Error::other));
-        std::thread::Builder::new()
-            .name("checkpoint-export".into())
-            .spawn(read)
-            .map(drop)
+        rt::spawn_thread("checkpoint-export", read).map(drop)
     }
 
     fn read_into_queue(&self, queue: &FrameQueue) -> Result<(), Fatal> {

@@ -13,6 +13,7 @@ use crate::base::limits::CHECKPOINT_READ_BYTES;
 use crate::base::slot::{shard_of, slot_of, slots_of};
 use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{Record, start_chunk};
+use crate::rt;
 use crate::storage::lsm;
 
 use super::database::CheckpointDb;
@@ -150,8 +151,9 @@ where
     let results: Vec<Result<Vec<LayerChecksum>, Fatal>> = std::thread::scope(|scope| {
         let (load, sink) = (&load, &sink);
         let read = move || lsm::catch_corruption_panic(checkpoint_db.dir(), || load.run(sink));
+        // The readers take shards from one counter, so the others do the work of one that cannot start.
         let handles: Vec<_> = (1..cpu_count().min(shard_count))
-            .map(|_| scope.spawn(read))
+            .filter_map(|_| rt::spawn_scoped_thread(scope, "checkpoint-read", read).ok())
             .collect();
         let joined =
             std::iter::once(Ok(read())).chain(handles.into_iter().map(|handle| handle.join()));

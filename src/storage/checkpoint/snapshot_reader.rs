@@ -13,6 +13,7 @@ use std::task::{Poll, Waker};
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_INSTALL_CHUNKS;
 use crate::base::sync::{Mutex, unpoisoned};
+use crate::rt;
 use crate::rt::cross_thread;
 
 /// A checkpoint stream shared by all shards. Dropping it stops the reader threads.
@@ -94,9 +95,7 @@ impl super::Store {
             }
             state.wake_all();
         };
-        std::thread::Builder::new()
-            .name("checkpoint-supply".into())
-            .spawn(read)?;
+        rt::spawn_thread("checkpoint-supply", read)?;
         Ok(SnapshotReader { shared })
     }
 }

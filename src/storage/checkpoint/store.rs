@@ -86,10 +86,10 @@ impl Store {
         let (jobs, queue) = bounded(1);
         let thread = {
             let (checkpoint_db, busy) = (checkpoint_db.clone(), busy.clone());
-            std::thread::Builder::new()
-                .name("checkpoint".into())
-                .spawn(move || run_jobs(&checkpoint_db, generation, &queue, &busy))
-                .map_err(|error| Fatal::io("starting a thread for", dir, error))?
+            rt::spawn_thread("checkpoint", move || {
+                run_jobs(&checkpoint_db, generation, &queue, &busy)
+            })
+            .map_err(|error| Fatal::io("starting a thread for", dir, error))?
         };
         Ok(Store {
             checkpoint_db,

@@ -91,13 +91,11 @@ impl MetaStore {
         };
         let rows = Arc::new(Mutex::new(rows));
         let (requests, inbox) = bounded(limits::META_STORE_REQUESTS_MAX);
-        let thread = std::thread::Builder::new()
-            .name("log-meta".to_owned())
-            .spawn({
-                let rows = rows.clone();
-                move || writer_loop(writer, &rows, &inbox)
-            })
-            .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
+        let thread = rt::spawn_thread("log-meta", {
+            let rows = rows.clone();
+            move || writer_loop(writer, &rows, &inbox)
+        })
+        .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
         Ok(MetaStore {
             rows,
             requests: Some(requests),

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::base::limits::SURVEY_ROUNDS;
 use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
 use crate::node::health::{NOT_JOINED_MESSAGE, NodeInfo, ProbeError, Survey, client_address};
+use crate::rt;
 use crate::tools::output::redacted;
 
 /// Bounds the threads, however many members a server reports.
@@ -110,7 +111,7 @@ impl<T: Send + 'static> Probe<T> {
         } else {
             ""
         };
-        let thread = std::thread::Builder::new().spawn(move || drop(sender.send(query(&target))));
+        let thread = rt::spawn_thread("probe", move || drop(sender.send(query(&target))));
         Probe {
             result: thread.map(|_| receiver),
             deadline: Instant::now() + timeout,

@@ -7,6 +7,7 @@ mod connections;
 mod diagnostics;
 mod large_values;
 mod lifecycle;
+mod placement;
 mod protocol;
 mod redaction;
 mod request_latency;

@@ -18,6 +18,8 @@ mod tests;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread;
 
+use crate::rt;
+
 use super::Discover;
 use query::{A, AAAA, Record, SRV};
 use resolver::{DNS_PORT, Resolver};
@@ -109,8 +111,7 @@ impl DnsSource {
     ) -> Vec<Result<Vec<IpAddr>, String>> {
         thread::scope(|scope| {
             let lookups = targets.iter().map(|(host, _)| {
-                let thread = thread::Builder::new().name("discovery".into());
-                thread.spawn_scoped(scope, || self.resolve_host(resolver, host))
+                rt::spawn_scoped_thread(scope, "discovery", || self.resolve_host(resolver, host))
             });
             let results = Vec::from_iter(lookups).into_iter().map(|lookup| {
                 let lookup = lookup.map_err(|error| format!("cannot spawn a thread: {error}"))?;

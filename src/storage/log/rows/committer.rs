@@ -29,6 +29,7 @@ use crate::base::limits::{
     LOG_RESERVE_BYTES,
 };
 use crate::base::sync::Mutex;
+use crate::rt;
 use crate::storage::log::Position;
 use crate::storage::log::fault::{self, DiskAccess, FaultHook};
 use crate::storage::log::queue::Operation;
@@ -96,9 +97,7 @@ impl Committer {
             background_failures: (0, Instant::now()),
             fault_hook,
         };
-        let thread = std::thread::Builder::new()
-            .name("log-rows".to_owned())
-            .spawn(move || worker.run(&inbox))?;
+        let thread = rt::spawn_thread("log-rows", move || worker.run(&inbox))?;
         Ok(Committer {
             rows,
             group_sender: Some(group_sender),

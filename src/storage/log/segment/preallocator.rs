@@ -143,12 +143,10 @@ impl Preallocator {
     pub(super) fn start(pool: SegmentPool) -> io::Result<Self> {
         let (jobs, inbox) = bounded(JOBS_MAX);
         let is_stopping = Arc::new(AtomicBool::new(false));
-        let thread = std::thread::Builder::new()
-            .name("log-segments".to_owned())
-            .spawn({
-                let is_stopping = is_stopping.clone();
-                move || run_jobs(pool, &inbox, &is_stopping)
-            })?;
+        let thread = rt::spawn_thread("log-segments", {
+            let is_stopping = is_stopping.clone();
+            move || run_jobs(pool, &inbox, &is_stopping)
+        })?;
         Ok(Preallocator {
             jobs: Some(jobs),
             is_stopping,
