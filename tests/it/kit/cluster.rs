@@ -258,8 +258,8 @@ impl Cluster {
         env_var: Option<(&str, &str)>,
     ) {
         let cores = self.members[node].cores.to_string();
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let core = (node % cpus).to_string();
+        let cpus = quorate::rt::cpus::allowed_cpus();
+        let core = cpus[node % cpus.len()].to_string();
         let member = &mut self.members[node];
         assert!(member.node.is_none(), "node {node} is already running");
         let mut all = vec!["--cores", &cores];
