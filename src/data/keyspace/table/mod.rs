@@ -26,7 +26,7 @@ use crate::rt::discard;
 use crate::rt::memory::{prefetch, round_up_to_size_class};
 
 use super::entry::{Entry, EntryRef};
-use bucket::Bucket;
+use bucket::{BUCKET_SLOTS, Bucket};
 use hash::KeyHasher;
 use segment::{BUCKETS_AFTER_SPLIT, BUCKETS_BEFORE_SPLIT, Segment, SlotIndex, hash_each_entry};
 
@@ -508,11 +508,14 @@ impl Table {
         let count = count.min(self.len);
         let mut sampled = Vec::with_capacity(count);
         let mut position = seed;
+        // A bucket may hold more than `count` entries, so a sample that began with its first would never reach its last.
+        let mut skipped = seed as usize % BUCKET_SLOTS;
         while sampled.len() < count
             && let Some(segment) = self.segment(position)
         {
             let buckets = segment.buckets_from_position(position);
             let entries = buckets.iter().flat_map(Bucket::entries);
+            let entries = entries.skip(std::mem::take(&mut skipped));
             sampled.extend(entries.take(count - sampled.len()));
             position = (position | u64::MAX >> segment.depth).wrapping_add(1);
         }

@@ -19,6 +19,16 @@ fn insert(table: &mut Table, key: &str) {
 }
 
 #[test]
+fn samples_smaller_than_a_bucket_reach_every_entry() {
+    let mut table = Table::new(7);
+    (0..1500).for_each(|number| insert(&mut table, &format!("key:{number}")));
+    let seeds = (0..20_000u64).map(|number| table.hash(&number.to_le_bytes()).sort_key());
+    let sampled = seeds.flat_map(|seed| table.sample(5, seed));
+    let keys: HashSet<&[u8]> = sampled.map(EntryRef::key).collect();
+    assert_eq!(keys.len(), table.len());
+}
+
+#[test]
 fn table_matches_a_model_while_growing_and_shrinking() {
     let mut table = Table::new(7);
     let mut model = HashSet::new();
