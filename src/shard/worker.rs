@@ -310,7 +310,7 @@ impl Shard {
 
     /// Makes the keyspace track the recency or frequency of key accesses, as the eviction policy needs. While the
     /// keyspace is lent, this has no lasting effect, and a later call applies the setting.
-    pub fn configure_access_tracking(&mut self) {
+    pub fn configure_access_tracking(&mut self, now_ms: u64) {
         let eviction = self.catalog.eviction();
         let recording = match eviction.policy.map(|policy| policy.order) {
             Some(EvictionOrder::LeastRecentlyUsed) => AccessTracking::Recency,
@@ -320,7 +320,7 @@ impl Shard {
             },
             _ => AccessTracking::Off,
         };
-        self.keyspace.set_access_tracking(recording);
+        self.keyspace.set_access_tracking(recording, now_ms);
     }
 
     /// Takes the sample of keys read since the last call, with their databases. `enabled` turns further sampling on or

@@ -297,11 +297,13 @@ fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k>
     let entry = context.peek_entry(args.get(1)).ok_or(Error::NO_SUCH_KEY)?;
     let mut serialized = Vec::new();
     entry.value().serialize(&mut serialized);
-    let inspector = context.require_local_shard()?.database.inspector();
+    let database = context.require_local_shard()?.database;
+    let inspector = database.inspector();
     let (address, encoding) = (inspector.address(entry), entry.value().encoding());
     let length = serialized.len();
     let idle_s = inspector
         .clock(entry)
+        .or(database.assumed_clock(context.now_ms))
         .map_or(0, |clock| clock.idle_s(context.now_ms));
     let last_access_s = (context.now_ms / 1000).saturating_sub(idle_s);
     Ok(status_reply(format!(

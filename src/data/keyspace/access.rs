@@ -7,12 +7,19 @@
 //! - No replicated state is derived from an access clock, since replicas serve different reads.
 //! - An entry gets an access clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory
 //!   or time.
+//! - Checkpoints hold no clocks. All keys that lack one share an *assumed clock*, as if they had been accessed once when
+//!   they were loaded or the policy was set.
+
+use std::mem::discriminant;
 
 use super::entry::AccessClock;
 use super::table::OccupiedSlot;
 
 /// The LFU counter of a new key, which keeps it from being evicted immediately.
 const LFU_COUNTER_INITIAL: u8 = 5;
+
+/// The LFU counter of a key whose earlier accesses are unknown. It ranks above a new key that nobody has read.
+const LFU_COUNTER_ASSUMED: u8 = LFU_COUNTER_INITIAL + 1;
 
 /// The access statistic that the eviction policy needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,16 +39,38 @@ pub enum AccessTracking {
 }
 
 /// Computes access clocks for the current policy.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct AccessTracker {
     tracking: AccessTracking,
+    /// The time of the assumed clock, in Unix ms. `None` from loading a checkpoint until the next `set_tracking`.
+    since_ms: Option<u64>,
     /// The state of the random generator for the LFU counter's probabilistic increments.
     rng_state: u64,
 }
 
 impl AccessTracker {
-    pub fn set_tracking(&mut self, tracking: AccessTracking) {
+    pub fn set_tracking(&mut self, tracking: AccessTracking, now_ms: u64) {
+        if self.since_ms.is_none() || discriminant(&tracking) != discriminant(&self.tracking) {
+            self.since_ms = Some(now_ms);
+        }
         self.tracking = tracking;
+    }
+
+    /// Restarts the assumed clock, for the keys of a checkpoint.
+    pub fn mark_loaded(&mut self) {
+        self.since_ms = None;
+    }
+
+    /// The clock of the keys that have none of their own. `now_ms` lies in the past while the log is replayed.
+    pub fn assumed_clock(&self, now_ms: u64) -> Option<AccessClock> {
+        let since_ms = self.since_ms.map_or(now_ms, |ms| ms.min(now_ms));
+        match self.tracking {
+            AccessTracking::Off => None,
+            AccessTracking::Recency => Some(AccessClock::from_idle_time(since_ms, 0)),
+            AccessTracking::Frequency { .. } => {
+                Some(AccessClock::from_frequency(since_ms, LFU_COUNTER_ASSUMED))
+            }
+        }
     }
 
     pub fn tracking(&self) -> AccessTracking {
@@ -80,7 +109,8 @@ impl AccessTracker {
     /// Records an access in `entry`. Returns the change in the entry's size in bytes, since adding a clock may grow it.
     #[inline]
     pub fn touch(&mut self, entry: &mut OccupiedSlot<'_>, now_ms: u64) -> isize {
-        let clock = self.clock_after_access(entry.view().clock(), now_ms);
+        let before = entry.view().clock().or_else(|| self.assumed_clock(now_ms));
+        let clock = self.clock_after_access(before, now_ms);
         clock.map_or(0, |clock| entry.modify(|entry| entry.set_clock(clock)))
     }
 
@@ -119,11 +149,41 @@ mod tests {
 
     const NOW_MS: u64 = 1_800_000_000_000;
 
+    const LFU: AccessTracking = AccessTracking::Frequency {
+        log_factor: 10,
+        decay_minutes: 1,
+    };
+
+    #[test]
+    fn the_assumed_lfu_counter_decays_from_the_time_of_loading() {
+        let mut tracker = AccessTracker::default();
+        let counter = |tracker: &AccessTracker, now_ms| {
+            tracker.assumed_clock(now_ms).unwrap().frequency(now_ms, 1)
+        };
+        tracker.set_tracking(LFU, NOW_MS);
+        assert!(counter(&tracker, NOW_MS) > LFU_COUNTER_INITIAL);
+        assert_eq!(counter(&tracker, NOW_MS - 86_400_000), LFU_COUNTER_ASSUMED);
+        let later_ms = NOW_MS + 180_000;
+        tracker.set_tracking(LFU, later_ms);
+        assert_eq!(counter(&tracker, later_ms), LFU_COUNTER_ASSUMED - 3);
+        tracker.mark_loaded();
+        tracker.set_tracking(LFU, later_ms);
+        assert_eq!(counter(&tracker, later_ms), LFU_COUNTER_ASSUMED);
+    }
+
+    #[test]
+    fn a_clock_that_is_slightly_ahead_counts_as_a_recent_access() {
+        let ahead_ms = NOW_MS + 61_000;
+        assert_eq!(AccessClock::from_idle_time(ahead_ms, 0).idle_s(NOW_MS), 0);
+        let clock = AccessClock::from_frequency(ahead_ms, 99);
+        assert_eq!(clock.frequency(NOW_MS, 1), 99);
+    }
+
     #[test]
     fn idle_time_is_correct_across_clock_wraparound() {
         let mut tracker = AccessTracker::default();
         assert_eq!(tracker.clock_after_access(None, NOW_MS), None);
-        tracker.set_tracking(AccessTracking::Recency);
+        tracker.set_tracking(AccessTracking::Recency, NOW_MS);
         let clock = tracker.clock_after_access(None, NOW_MS).unwrap();
         assert_eq!(AccessClock::from_bytes(clock.to_bytes()), clock);
         assert_eq!(clock.idle_s(NOW_MS), 0);
@@ -141,10 +201,7 @@ mod tests {
     #[test]
     fn lfu_counters_grow_logarithmically_and_decay() {
         let mut tracker = AccessTracker::default();
-        tracker.set_tracking(AccessTracking::Frequency {
-            log_factor: 10,
-            decay_minutes: 1,
-        });
+        tracker.set_tracking(LFU, NOW_MS);
         let (mut clock, mut touches) = (tracker.clock_after_access(None, NOW_MS), 0);
         for (upto, counters) in [(100, 7..14), (1000, 13..25), (100_000, 120..165)] {
             while touches < upto {

@@ -72,15 +72,14 @@ impl Database {
 
     /// An empty database with the same seed, statistics and access tracking.
     pub(super) fn empty_like(&self) -> Self {
-        let mut next = Database {
+        Database {
             hits: self.hits.clone(),
             misses: self.misses.clone(),
             expired_fields: self.expired_fields.clone(),
             evicted_scripts: self.evicted_scripts.clone(),
+            access_tracker: self.access_tracker.clone(),
             ..Database::new(self.seed)
-        };
-        next.set_access_tracking(self.access_tracker.tracking());
-        next
+        }
     }
 
     /// The number of keys, including expired ones not yet removed (as Redis' `DBSIZE`).
@@ -158,8 +157,8 @@ impl Database {
 
     /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Keys keep their existing LRU or LFU clocks.
     /// O(1).
-    pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
-        self.access_tracker.set_tracking(tracking);
+    pub fn set_access_tracking(&mut self, tracking: AccessTracking, now_ms: u64) {
+        self.access_tracker.set_tracking(tracking, now_ms);
     }
 
     /// Whether key accesses are tracked for LRU or LFU eviction.
@@ -651,7 +650,7 @@ mod tests {
         database.set_string(b"left", b"value", 1);
         database.touch(b"read", start_ms);
         assert_eq!(idle_s(&database, b"read", start_ms), None);
-        database.set_access_tracking(AccessTracking::Recency);
+        database.set_access_tracking(AccessTracking::Recency, start_ms);
         database.touch(b"read", start_ms);
         database.touch(b"absent", start_ms);
         let write = |handle: WriteHandle<'_>| handle.change_or_create_string(b"written").is_some();

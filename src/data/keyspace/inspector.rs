@@ -17,7 +17,7 @@ impl Inspector {
         entry.address()
     }
 
-    /// The LRU or LFU clock, if the key was accessed under such a policy.
+    /// The LRU or LFU clock, if the key was accessed under such a policy. See [`Database::assumed_clock`] otherwise.
     pub fn clock(self, entry: EntryRef<'_>) -> Option<AccessClock> {
         entry.clock()
     }
@@ -30,6 +30,11 @@ impl Keyspace {
 }
 
 impl Database {
+    /// The LRU or LFU clock of the keys that have none of their own; `None` under any other policy.
+    pub fn assumed_clock(&self, now_ms: u64) -> Option<AccessClock> {
+        self.access_tracker.assumed_clock(now_ms)
+    }
+
     pub fn inspector(&self) -> Inspector {
         Inspector(())
     }

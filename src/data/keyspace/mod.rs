@@ -115,9 +115,9 @@ impl Keyspace {
     }
 
     /// Sets how every database tracks key accesses for LRU or LFU eviction.
-    pub fn set_access_tracking(&mut self, tracking: AccessTracking) {
+    pub fn set_access_tracking(&mut self, tracking: AccessTracking, now_ms: u64) {
         let databases = self.databases.iter_mut();
-        databases.for_each(|database| database.set_access_tracking(tracking));
+        databases.for_each(|database| database.set_access_tracking(tracking, now_ms));
     }
 
     /// See [`Database::trim_side_structures`].
@@ -144,6 +144,7 @@ impl Keyspace {
     pub fn mark_loaded(&mut self, version: u64) {
         for database in &mut self.databases {
             database.dirty_keys = DirtyKeys::tracking_since(version);
+            database.access_tracker.mark_loaded();
         }
     }
 

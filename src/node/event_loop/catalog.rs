@@ -68,7 +68,7 @@ impl Engine {
         self.eventual
             .on_catalog_change(&self.catalog, self.shard.as_ref());
         if let Some(shard) = &mut self.shard {
-            shard.configure_access_tracking();
+            shard.configure_access_tracking(self.now_ms);
         }
     }
 

@@ -153,7 +153,7 @@ impl Engine {
     pub(super) fn report_reads_to_leader(&mut self) {
         let is_follower = matches!(self.status.raft.role, RaftRole::Follower { .. });
         if let Some(shard) = &mut self.shard {
-            shard.configure_access_tracking();
+            shard.configure_access_tracking(self.now_ms);
             let mut commands = Vec::new();
             for (db, key) in shard.take_sampled_reads(is_follower) {
                 mutation::write_slices(&mut commands, TOUCH_ID, slot_of(&key), db, &[&key]);

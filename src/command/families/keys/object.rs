@@ -133,17 +133,23 @@ pub fn reads_access_clock(spec: &Spec, context: &Context<'_>) -> bool {
     policy.is_some_and(|policy| policy.order == needed)
 }
 
+/// Returns a function that reads a key's access clock on this node.
+fn access_clock_reader(
+    context: &Context<'_>,
+) -> Result<impl Fn(EntryRef<'_>) -> Option<AccessClock> + use<>, Error> {
+    let local = context.require_local_shard()?;
+    let inspector = local.database.inspector();
+    let assumed = local.database.assumed_clock(context.now_ms);
+    Ok(move |entry: EntryRef<'_>| inspector.clock(entry).or(assumed))
+}
+
 pub(super) fn idletime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (now_ms, policy) = (context.now_ms, context.catalog.eviction().policy);
     let eviction_order = policy.map(|policy| policy.order);
-    let inspector = context
-        .require_local_shard()
-        .map(|shard| shard.database.inspector());
+    let clock_of = access_clock_reader(context);
     reply_for_key(context, args, |entry| match eviction_order {
         Some(EvictionOrder::LeastRecentlyUsed) => {
-            let idle_s = inspector?
-                .clock(entry)
-                .map_or(0, |clock| clock.idle_s(now_ms));
+            let idle_s = clock_of?(entry).map_or(0, |clock| clock.idle_s(now_ms));
             Ok(Reply::Int(idle_s as i64))
         }
         Some(EvictionOrder::LeastFrequentlyUsed) => Err(Error::from_static(
@@ -160,16 +166,12 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let now_ms = context.now_ms;
     let eviction = *context.catalog.eviction();
     let eviction_order = eviction.policy.map(|policy| policy.order);
-    let inspector = context
-        .require_local_shard()
-        .map(|shard| shard.database.inspector());
+    let clock_of = access_clock_reader(context);
     reply_for_key(context, args, |entry| {
         if eviction_order == Some(EvictionOrder::LeastFrequentlyUsed) {
             let frequency =
                 |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
-            return Ok(Reply::Int(
-                inspector?.clock(entry).map_or(0, frequency).into(),
-            ));
+            return Ok(Reply::Int(clock_of?(entry).map_or(0, frequency).into()));
         }
         Err(Error::from_static(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \

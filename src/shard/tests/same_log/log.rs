@@ -213,7 +213,7 @@ impl RandomLog {
             snapshot_to_install: None,
         });
         self.entries.push(entry.clone());
-        self.reference.configure_access_tracking();
+        self.reference.configure_access_tracking(entry.now_ms);
         self.reference.deliver(entry);
         self.reference
             .run(&mut TestHost::unlimited(&mut self.replies));
