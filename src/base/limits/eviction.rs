@@ -21,6 +21,21 @@ pub const EVICTION_HOLD_MS_MAX: u64 = 50;
 /// The number of keys that a shard samples in one search for keys to evict: about 0.3 ms of work.
 pub const EVICTION_SCAN_KEYS: usize = 2048;
 
+/// The number of evictable keys that a shard samples for a *survey*, by which the leader divides eviction among the
+/// shards. With the default `maxmemory-samples`, about 13 of them are among the best candidates.
+pub const EVICTION_SURVEY_KEYS: usize = 64;
+
+/// The time between surveys. The leader takes about a microsecond per shard to evaluate one.
+pub const EVICTION_SURVEY_INTERVAL_MS: u64 = 10;
+
+/// After this long without a search, what earlier samples showed about a shard's keys is discarded. Near `maxmemory`,
+/// searches are at most a few ticks apart.
+pub const EVICTION_SAMPLES_TTL_MS: u64 = 1000;
+
+/// A shard has no evictable key once it has sampled this many times as many keys as it has, and found none. That misses
+/// a single key about once in 50 times, and five keys practically never.
+pub const EVICTION_SAMPLE_PASSES: usize = 4;
+
 /// The maximum number of keys per shard in a *read report*: a sample of the keys that a follower has read, which the
 /// leader uses for LRU and LFU eviction. Reports are sent ten times a second. At a load where eviction order matters,
 /// the leader itself serves a hundred times as many reads.

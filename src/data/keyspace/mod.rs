@@ -58,7 +58,7 @@ pub use snapshot::SnapshotProgress;
 pub use table::{Hash64, SCAN_POSITION_BITS, ScanPage, Table};
 pub use unconfirmed_pops::UnconfirmedPops;
 pub use unowned_keys::UnownedKeysCursor;
-pub use victims::{EvictionPool, Victim, VictimSearch, Victims};
+pub use victims::{EvictionPool, Survey, Victim, VictimSearch, Victims};
 pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
 
 use crate::base::limits::DATABASES;

@@ -3,11 +3,17 @@
 //!
 //! This module removes nothing: evictions go through the Raft log. A key is not selected again while its eviction may
 //! still be waiting to be applied. A receipt of `WITH ONCE` is never selected: without it, a retry would run again.
+//!
+//! Keys that cannot be selected do not count towards a sample, so they make a search longer but not worse. A search
+//! does bounded work, and the next one continues it.
 
-use std::collections::HashMap;
+use foldhash::HashMap;
 
-use crate::base::config::{Eviction, EvictionOrder};
-use crate::base::limits::{EVICTION_CANDIDATE_TTL_MS, EVICTION_SCAN_KEYS};
+use crate::base::config::{Eviction, EvictionOrder, Policy};
+use crate::base::limits::{
+    EVICTION_CANDIDATE_TTL_MS, EVICTION_SAMPLE_PASSES, EVICTION_SAMPLES_TTL_MS, EVICTION_SCAN_KEYS,
+    EVICTION_SURVEY_KEYS,
+};
 use crate::data::value::{Receipt, StringRef};
 
 use super::{AccessClock, Database, EntryRef, Hash64, Keyspace};
@@ -31,15 +37,32 @@ pub struct Victim {
 #[derive(Debug, Default)]
 pub struct Victims {
     pub keys: Vec<Victim>,
-    /// No key is eligible for eviction, or a whole search has sampled nothing but receipts.
+    /// The shard has no key that the policy may evict, other than receipts.
     pub no_evictable_keys: bool,
+    /// Another search may find more victims right away.
+    pub may_find_more: bool,
+    /// Empty unless the search was a survey.
+    pub survey: Survey,
+}
+
+/// Describes the keys that a shard can select.
+#[derive(Debug, Default, Clone)]
+pub struct Survey {
+    /// An estimate of their number.
+    pub key_count: u64,
+    /// The scores of a random sample of them. All are 0 under a random policy, which prefers no key.
+    pub scores: Vec<u64>,
 }
 
 /// The leader's request to a shard for victims.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct VictimSearch {
-    /// The memory that evicting the victims should free.
-    pub bytes: u64,
+    /// The number of victims to select.
+    pub key_count: usize,
+    /// No key with a lower score is selected, because other shards have better candidates.
+    pub score_min: u64,
+    /// The shard also responds with a [`Survey`].
+    pub is_survey: bool,
     /// The leader has discarded victims of earlier searches without evicting them, so they may be selected again.
     pub reselects: bool,
 }
@@ -51,6 +74,14 @@ pub struct EvictionPool {
     candidates: Vec<Candidate>,
     /// Selected keys whose eviction may not have been applied yet, by database and key hash.
     pending_evictions: HashMap<(u8, Hash64), PendingEviction>,
+    /// The selectable keys that were sampled for the next victim.
+    sampled_for_next: usize,
+    /// The keys that were sampled since the last one that could be selected.
+    sampled_since_selectable: usize,
+    /// The keys that were sampled since the last one that was no receipt.
+    sampled_since_evictable: usize,
+    searched_at_ms: u64,
+    policy: Option<Policy>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -67,6 +98,41 @@ struct PendingEviction {
 }
 
 impl EvictionPool {
+    /// Discards what earlier searches have sampled if it is outdated.
+    fn start_search(&mut self, policy: Policy, now_ms: u64) {
+        let pause_ms = now_ms.abs_diff(self.searched_at_ms);
+        if self.policy != Some(policy) || pause_ms > EVICTION_SAMPLES_TTL_MS {
+            *self = EvictionPool {
+                policy: Some(policy),
+                ..EvictionPool::default()
+            };
+        }
+        self.searched_at_ms = now_ms;
+    }
+
+    /// Adds a sampled key to the candidates if it can be selected, and then returns its score.
+    fn add_sample(
+        &mut self,
+        (db, database): (u8, &Database),
+        entry: EntryRef<'_>,
+        is_served: impl Fn(&[u8]) -> bool,
+        score: impl FnOnce() -> u64,
+    ) -> Option<u64> {
+        if is_receipt(entry) {
+            return None;
+        }
+        self.sampled_since_evictable = 0;
+        let hash = database.table().hash(entry.key());
+        if self.pending_evictions.contains_key(&(db, hash)) || !is_served(entry.key()) {
+            return None;
+        }
+        self.sampled_since_selectable = 0;
+        self.sampled_for_next += 1;
+        let score = score();
+        self.add_candidate(Candidate { score, db, hash });
+        Some(score)
+    }
+
     fn add_candidate(&mut self, candidate: Candidate) {
         let is_known = |other: &Candidate| (other.db, other.hash) == (candidate.db, candidate.hash);
         if self.candidates.iter().any(is_known) {
@@ -97,8 +163,8 @@ impl Keyspace {
         db.unwrap_or(0)
     }
 
-    /// Selects keys whose eviction frees `search.bytes`. Gives up after sampling about [`EVICTION_SCAN_KEYS`] keys.
-    /// `next_seed` supplies random numbers. Only keys for which `is_served` is true are selected.
+    /// Selects up to `search.key_count` keys. Gives up after sampling about [`EVICTION_SCAN_KEYS`] keys. `next_seed`
+    /// supplies random numbers. Only keys for which `is_served` is true are selected.
     pub fn find_victims(
         &self,
         pool: &mut EvictionPool,
@@ -112,6 +178,7 @@ impl Keyspace {
         let Some(policy) = eviction.policy else {
             return victims;
         };
+        pool.start_search(policy, now_ms);
         if search.reselects {
             pool.pending_evictions.clear();
         }
@@ -121,73 +188,89 @@ impl Keyspace {
             false => db.len(),
         };
         let all: usize = self.databases().map(count).sum();
-        victims.no_evictable_keys = all == 0;
+        if all == 0 {
+            victims.no_evictable_keys = true;
+            return victims;
+        }
+        let scorer = Scorer {
+            policy,
+            lfu_decay_minutes: eviction.lfu_decay_minutes,
+            now_ms,
+        };
         let samples = eviction.samples as usize;
-        let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
-        let (mut has_sampled_receipt, mut has_sampled_other_key) = (false, false);
-        while freed < search.bytes && budget > 0 && all > 0 {
+        let survey_len = usize::from(search.is_survey) * EVICTION_SURVEY_KEYS;
+        let mut scores = Vec::with_capacity(survey_len);
+        // A small shard runs out of keys that are neither selected yet nor below `score_min`.
+        let mut budget = EVICTION_SCAN_KEYS.min(2 * samples * all + EVICTION_SURVEY_KEYS);
+        let (mut sampled_count, mut selectable_count) = (0, 0);
+        while budget > 0 && (victims.keys.len() < search.key_count || scores.len() < survey_len) {
             budget = budget.saturating_sub(samples);
             // Pick a database with probability proportional to its key count.
             let (index, seed) = (next_seed() as usize % all, next_seed());
             let db = self.database_of_nth_key(index, count);
             let database = self.db(db);
-            for (sample_index, entry) in (0..).zip(database.sample(samples, policy.volatile, seed))
-            {
-                if is_receipt(entry) {
-                    has_sampled_receipt = true;
-                    continue;
-                }
-                has_sampled_other_key = true;
-                if !is_served(entry.key()) {
-                    continue;
-                }
-                let candidate = Candidate {
-                    score: eviction_score(
-                        entry,
-                        policy.order,
-                        eviction,
-                        now_ms,
-                        seed.rotate_left(sample_index),
-                    ),
-                    db: db as u8,
-                    hash: database.table().hash(entry.key()),
-                };
-                if !pool
-                    .pending_evictions
-                    .contains_key(&(candidate.db, candidate.hash))
+            let sample = database.sample(samples, policy.volatile, seed);
+            sampled_count += sample.len();
+            // An empty sample counts too, so that a series of searches always ends.
+            pool.sampled_since_selectable += sample.len().max(1);
+            pool.sampled_since_evictable += sample.len();
+            for (sample_index, entry) in (0..).zip(sample) {
+                let score = || scorer.score(database, entry, seed.rotate_left(sample_index));
+                if let Some(score) = pool.add_sample((db as u8, database), entry, &is_served, score)
                 {
-                    pool.add_candidate(candidate);
+                    selectable_count += 1;
+                    scores.extend((scores.len() < survey_len).then_some(score));
                 }
             }
-            let Some(Candidate { score, db, hash }) = pool.candidates.pop() else {
-                continue;
-            };
-            let is_volatile = |entry: &EntryRef<'_>| entry.expires_at_ms() != 0;
-            let entry = self.entry_by_hash(db, hash);
-            let entry = entry.filter(|entry| !is_receipt(*entry));
-            let Some(entry) = entry.filter(|entry| !policy.volatile || is_volatile(entry)) else {
-                continue;
-            };
-            let (version, selected_at_ms) = (entry.version(), now_ms);
-            pool.pending_evictions.insert(
-                (db, hash),
-                PendingEviction {
-                    version,
-                    selected_at_ms,
-                },
-            );
-            freed += entry.allocated_bytes() as u64;
-            victims.keys.push(Victim {
-                score,
-                db,
-                bytes: entry.allocated_bytes() as u64,
-                version,
-                key: entry.key().into(),
-            });
+            if pool.sampled_for_next >= samples && victims.keys.len() < search.key_count {
+                pool.sampled_for_next %= samples;
+                let victim = self.select_best(pool, scorer, search.score_min, &is_served);
+                victims.keys.extend(victim);
+            }
         }
-        victims.no_evictable_keys |=
-            has_sampled_receipt && !has_sampled_other_key && victims.keys.is_empty();
+        if policy.order == EvictionOrder::Random {
+            scores.fill(0);
+        }
+        victims.survey = Survey {
+            key_count: (all * selectable_count).div_ceil(sampled_count.max(1)) as u64,
+            scores,
+        };
+        let conclusive = (EVICTION_SAMPLE_PASSES * all).max(EVICTION_SCAN_KEYS / 2);
+        victims.no_evictable_keys = pool.sampled_since_evictable >= conclusive;
+        victims.may_find_more = pool.sampled_since_selectable < conclusive;
         victims
+    }
+
+    /// Takes the best candidate from the pool, and selects it unless it has become worse or is below `score_min`.
+    fn select_best(
+        &self,
+        pool: &mut EvictionPool,
+        scorer: Scorer,
+        score_min: u64,
+        is_served: impl Fn(&[u8]) -> bool,
+    ) -> Option<Victim> {
+        let candidate = pool.candidates.pop()?;
+        let Candidate { db, hash, .. } = candidate;
+        let entry = self.entry_by_hash(db, hash)?;
+        let score = scorer.score(self.db(db.into()), entry, candidate.score);
+        let is_evictable =
+            !is_receipt(entry) && (!scorer.policy.volatile || entry.expires_at_ms() != 0);
+        if !is_evictable || score < candidate.score.max(score_min) || !is_served(entry.key()) {
+            return None;
+        }
+        let (version, selected_at_ms) = (entry.version(), scorer.now_ms);
+        let pending = PendingEviction {
+            version,
+            selected_at_ms,
+        };
+        pool.pending_evictions.insert((db, hash), pending);
+        Some(Victim {
+            score,
+            db,
+            bytes: entry.allocated_bytes() as u64,
+            version,
+            key: entry.key().into(),
+        })
     }
 
     /// Drops the pending evictions whose key has changed or is gone, and those too old to be applied.
@@ -213,24 +296,30 @@ fn is_receipt(entry: EntryRef<'_>) -> bool {
         }
 }
 
-/// An entry's eviction score. An entry without an LRU/LFU clock has not been accessed since the policy was set, so it
-/// scores highest.
-fn eviction_score(
-    entry: EntryRef<'_>,
-    order: EvictionOrder,
-    eviction: &Eviction,
+/// Ranks keys by the eviction policy.
+#[derive(Clone, Copy)]
+struct Scorer {
+    policy: Policy,
+    lfu_decay_minutes: u32,
     now_ms: u64,
-    seed: u64,
-) -> u64 {
-    match order {
-        EvictionOrder::LeastRecentlyUsed => {
-            entry.clock().map_or(u64::MAX, |clock| clock.idle_s(now_ms))
+}
+
+impl Scorer {
+    /// An entry's eviction score, which is `seed` under a random policy.
+    fn score(self, database: &Database, entry: EntryRef<'_>, seed: u64) -> u64 {
+        let now_ms = self.now_ms;
+        match self.policy.order {
+            // The last access of a key without a clock precedes all that have set one, even in a replayed log.
+            EvictionOrder::LeastRecentlyUsed => {
+                entry.clock().map_or(u64::MAX, |clock| clock.idle_s(now_ms))
+            }
+            EvictionOrder::LeastFrequentlyUsed => {
+                let clock = entry.clock().or_else(|| database.assumed_clock(now_ms));
+                let uses = |clock: AccessClock| clock.frequency(now_ms, self.lfu_decay_minutes);
+                255 - u64::from(clock.map_or(0, uses))
+            }
+            EvictionOrder::Random => seed,
+            EvictionOrder::SoonestToExpire => u64::MAX - entry.expires_at_ms(),
         }
-        EvictionOrder::LeastFrequentlyUsed => {
-            let uses = |clock: AccessClock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
-            255 - u64::from(entry.clock().map_or(0, uses))
-        }
-        EvictionOrder::Random => seed,
-        EvictionOrder::SoonestToExpire => u64::MAX - entry.expires_at_ms(),
     }
 }

@@ -91,8 +91,8 @@ pub enum Message {
     PopAbandoned(Caller, u64),
     /// To a shard of the leader: choose keys to evict.
     FindEvictionVictims(VictimSearch),
-    /// To the Raft core: the keys chosen for eviction.
-    Victims(Box<Victims>),
+    /// To the Raft core: the keys chosen for eviction on the given core.
+    Victims(usize, Box<Victims>),
     /// To the Raft core of a follower: the keys that local clients have read, encoded as internal `__touch` commands,
     /// for the leader's LRU and LFU eviction.
     AccessReport(Vec<u8>),

@@ -320,7 +320,7 @@ impl Engine {
             Message::Shard(message) => self.on_shard_message(message, clients),
             Message::FindEvictionVictims(search) => self.find_victims(search),
             Message::AccessReport(commands) => self.send_access_report(&commands),
-            Message::Victims(victims) => self.queue_victims(*victims),
+            Message::Victims(core, victims) => self.queue_victims(core, *victims),
             Message::Blocked(caller, wait) => match clients.client(caller.client) {
                 Some(client) => client.set_blocked(wait),
                 None => self.unblock_waiter(wait, UnblockReason::Disconnected, clients),

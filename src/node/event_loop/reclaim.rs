@@ -35,9 +35,8 @@ impl Engine {
         let Some(bytes) = raft.sequencer.victim_bytes_wanted().filter(|_| is_allowed) else {
             return;
         };
-        let shards = self.layout.shards;
-        let search = raft.sequencer.start_victim_search(bytes, shards);
-        for shard in 0..shards {
+        let (shards, samples) = (self.layout.shards, self.catalog.eviction().samples as usize);
+        for (shard, search) in raft.sequencer.start_victim_search(bytes, shards, samples) {
             let message = Message::FindEvictionVictims(search);
             self.outbox.send(self.layout.core_of(shard), message);
         }
@@ -133,7 +132,7 @@ impl Engine {
     /// Chooses eviction candidates, and sends them to the Raft core.
     pub(super) fn find_victims(&mut self, search: VictimSearch) {
         if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {
-            // The Raft core starts no other search until every shard has responded.
+            // The Raft core starts no other search until every shard that it asked has responded.
             self.deferred.victim_search = Some(search);
             return;
         }
@@ -144,7 +143,7 @@ impl Engine {
             .shard
             .as_mut()
             .map(|shard| shard.find_victims(search, self.now_ms));
-        let message = Message::Victims(found.unwrap_or_default().into());
+        let message = Message::Victims(self.core, found.unwrap_or_default().into());
         self.outbox.send(self.layout.raft_core, message);
     }
 
@@ -207,9 +206,11 @@ impl Engine {
     }
 
     /// On the Raft core: queues a shard's eviction candidates.
-    pub(super) fn queue_victims(&mut self, victims: Victims) {
-        if let Some(raft) = &self.raft {
-            raft.sequencer.add_victims(victims);
+    pub(super) fn queue_victims(&mut self, core: usize, victims: Victims) {
+        if let Some(raft) = &self.raft
+            && let Some(shard) = self.layout.shard_on(core)
+        {
+            raft.sequencer.add_victims(shard, victims);
         }
     }
 

@@ -5,6 +5,7 @@
 //!
 //! Invariants
 //! - Nothing is evicted while memory is below the limit.
+//! - The policy ranks the keys of all shards together, however unevenly they are spread (`eviction/shares.rs`).
 //! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
 //! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,
 //!   because clients may have accessed them since their selection.
@@ -14,6 +15,10 @@
 //!
 //! Outside this module: how a shard selects candidates (`keyspace::Victim`), and which memory limit applies
 //! (`raft_core`).
+
+#[cfg(test)]
+mod policy_tests;
+mod shares;
 
 use crate::base::limits::{
     ENTRY_BYTES_SOFT, EVICTION_CANDIDATE_TTL_MS, EVICTION_HOLD_MS_MAX, EVICTION_RETRY_MS,
@@ -26,6 +31,7 @@ use crate::rt::memory;
 
 use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;
+use shares::Shares;
 
 /// Spare eviction candidates to keep, in bytes, beyond the need that the size of the last entry predicts.
 const CANDIDATE_RESERVE_BYTES: u64 = 64 * 1024;
@@ -59,8 +65,9 @@ pub struct Eviction {
     limit_bytes: u64,
     /// The `maxmemory-policy` allows eviction.
     is_eviction_allowed: bool,
-    /// Eviction candidates, sorted so that the next one to evict is last.
+    /// Eviction candidates. Once sorted, the next one to evict is last.
     candidates: Vec<Victim>,
+    has_unsorted_candidates: bool,
     candidate_bytes: u64,
     candidates_since_ms: u64,
     /// Candidates were discarded since the last search began. The shards still count them as pending, and would not
@@ -70,21 +77,40 @@ pub struct Eviction {
     evictions_in_flight: Vec<(u64, u64)>,
     /// The size of the last entry's writes.
     last_entry_bytes: u64,
-    /// Shards that have yet to respond in the current search.
-    pending_shards: usize,
-    /// In the current search, no shard that has responded so far has an evictable key.
-    no_evictable_keys_found: bool,
+    shares: Shares,
+    /// The current or last search.
+    search: Search,
+    /// The mean size of the candidates in the last search that found any.
+    victim_bytes_mean: Option<u64>,
     /// No shard had an evictable key in the last complete search.
     is_out_of_evictable_keys: bool,
-    /// In the current search, no shard that has responded so far has found a new candidate.
-    no_candidates_found: bool,
-    /// When the last search ended, if it found nothing.
+    /// When the last search ended, if there was nothing to find.
     last_empty_search_at_ms: Option<u64>,
     iteration: IterationSearches,
     /// The lowest usage since candidates have been wanted without interruption.
     lowest_usage_bytes: Option<u64>,
     /// Since when writes have waited for eviction, on the monotonic clock.
     holding_since_ms: Option<u64>,
+}
+
+/// A search, and the sum of the responses so far.
+#[derive(Debug, Default)]
+struct Search {
+    /// Shards that have yet to respond.
+    pending_shards: usize,
+    has_asked_all_shards: bool,
+    wanted_keys: usize,
+    found_keys: usize,
+    found_bytes: u64,
+    has_evictable_keys: bool,
+    may_find_more: bool,
+}
+
+impl Search {
+    /// Whether the shards' keys are not as the last survey showed them, or are hard to find.
+    fn has_fallen_short(&self) -> bool {
+        2 * self.found_keys < self.wanted_keys
+    }
 }
 
 /// The searches of the current event loop iteration.
@@ -157,7 +183,7 @@ impl Eviction {
 
     /// How many bytes' worth of candidates to request from the shards, if any. Calls `now_ms` only if there is a limit.
     pub fn candidate_bytes_wanted(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
-        if !self.is_eviction_allowed || self.limit_bytes == 0 || self.pending_shards > 0 {
+        if !self.is_eviction_allowed || self.limit_bytes == 0 || self.search.pending_shards > 0 {
             return None;
         }
         let now_ms = now_ms();
@@ -174,6 +200,7 @@ impl Eviction {
         let wanted = self.excess_bytes(expected);
         if wanted == 0 {
             self.lowest_usage_bytes = None;
+            self.is_out_of_evictable_keys = false;
         }
         if wanted <= self.candidate_bytes {
             return None;
@@ -182,9 +209,11 @@ impl Eviction {
         let lowest = self.lowest_usage_bytes.unwrap_or(usage).min(usage);
         self.lowest_usage_bytes = Some(lowest);
         let iteration = &mut self.iteration;
-        iteration.is_postponed = iteration.has_searched
-            && iteration.found_bytes >= iteration.written_bytes
+        let has_kept_up = iteration.found_bytes >= iteration.written_bytes
             && usage - lowest <= USAGE_RISE_BYTES_MAX;
+        // Searches among keys that cannot be evicted may go on for long.
+        iteration.is_postponed =
+            iteration.has_searched && (has_kept_up || self.search.has_fallen_short());
         (!iteration.is_postponed).then(|| wanted - self.candidate_bytes)
     }
 
@@ -197,38 +226,65 @@ impl Eviction {
         self.iteration.is_postponed
     }
 
-    /// Starts a search for `bytes` of candidates, and returns the request for each of the `shards` shards.
-    pub fn start_search(&mut self, bytes: u64, shards: usize) -> VictimSearch {
-        (
-            self.pending_shards,
-            self.no_evictable_keys_found,
-            self.no_candidates_found,
-        ) = (shards, true, true);
-        self.iteration.has_searched = true;
-        VictimSearch {
-            bytes: bytes.div_ceil(shards as u64),
+    /// Starts a search for `bytes` of candidates, and returns the shards to ask, out of `shards`, with their requests.
+    /// `samples` is `maxmemory-samples`.
+    pub fn start_search(
+        &mut self,
+        bytes: u64,
+        shards: usize,
+        samples: usize,
+        now_ms: u64,
+    ) -> Vec<(usize, VictimSearch)> {
+        // One more for each shard, or every small write would cost a round of messages.
+        let key_count = self.victim_bytes_mean.map_or(0, |mean| bytes / mean) as usize + shards;
+        let request = VictimSearch {
+            key_count,
+            score_min: 0,
+            is_survey: self.has_discarded_candidates || self.search.has_fallen_short(),
             reselects: std::mem::take(&mut self.has_discarded_candidates),
-        }
+        };
+        let requests = self.shares.divide(request, shards, samples, now_ms);
+        self.search = Search {
+            pending_shards: requests.len(),
+            has_asked_all_shards: requests.len() == shards,
+            wanted_keys: requests.iter().map(|(_, one)| one.key_count).sum(),
+            ..Search::default()
+        };
+        self.iteration.has_searched = true;
+        requests
     }
 
-    /// Adds one shard's candidates.
-    pub fn add_candidates(&mut self, victims: Victims, now_ms: u64) {
-        self.pending_shards = self.pending_shards.saturating_sub(1);
-        self.no_evictable_keys_found &= victims.no_evictable_keys;
-        self.no_candidates_found &= victims.keys.is_empty();
-        if self.pending_shards == 0 {
-            self.is_out_of_evictable_keys = self.no_evictable_keys_found;
-            self.last_empty_search_at_ms = self.no_candidates_found.then_some(now_ms);
-        }
-        let victims = victims.keys;
+    /// Adds one shard's response.
+    pub fn add_candidates(&mut self, shard: usize, victims: Victims, now_ms: u64) {
+        let bytes: u64 = victims.keys.iter().map(|victim| victim.bytes).sum();
+        let search = &mut self.search;
+        search.pending_shards = search.pending_shards.saturating_sub(1);
+        search.found_keys += victims.keys.len();
+        search.found_bytes += bytes;
+        search.has_evictable_keys |= !victims.no_evictable_keys;
+        search.may_find_more |= victims.may_find_more;
+        self.shares.add_survey(shard, victims.survey);
         if self.candidates.is_empty() {
             self.candidates_since_ms = now_ms;
         }
-        let bytes: u64 = victims.iter().map(|victim| victim.bytes).sum();
         self.candidate_bytes += bytes;
         self.iteration.found_bytes += bytes;
-        self.candidates.extend(victims);
-        self.candidates.sort_by_key(|victim| victim.score);
+        self.candidates.extend(victims.keys);
+        self.has_unsorted_candidates = true;
+        if search.pending_shards == 0 {
+            self.end_search(now_ms);
+        }
+    }
+
+    fn end_search(&mut self, now_ms: u64) {
+        let search = &self.search;
+        let is_empty = search.has_asked_all_shards && search.found_keys == 0;
+        self.is_out_of_evictable_keys = is_empty && !search.has_evictable_keys;
+        self.last_empty_search_at_ms = (is_empty && !search.may_find_more).then_some(now_ms);
+        if let Some(mean) = search.found_bytes.checked_div(search.found_keys as u64) {
+            self.victim_bytes_mean = Some(mean.max(1));
+        }
+        self.shares.end_search(now_ms);
     }
 
     /// Encodes the eviction commands for the entry with proposal id `tag`, which carries `incoming` bytes of writes.
@@ -243,6 +299,9 @@ impl Eviction {
             self.iteration.written_bytes += MEMORY_PER_ENTRY_BYTE * incoming as u64;
         }
         let (excess, mut bytes) = (self.excess_bytes(incoming as u64), 0);
+        if excess > 0 && std::mem::take(&mut self.has_unsorted_candidates) {
+            self.candidates.sort_by_key(|victim| victim.score);
+        }
         while bytes < excess
             && commands.len() < ENTRY_BYTES_SOFT
             && let Some(victim) = self.candidates.pop()
@@ -334,10 +393,10 @@ mod tests {
         let mut count_after_search = |now_ms| {
             eviction.start_iteration();
             let bytes = eviction.candidate_bytes_wanted(|| now_ms).unwrap();
-            let search = eviction.start_search(bytes, 1);
+            let search = eviction.start_search(bytes, 1, 5, now_ms)[0].1;
             let victims =
                 keyspace.find_victims(&mut pool, &policy, search, now_ms, rand::random, |_| true);
-            eviction.add_candidates(victims, now_ms);
+            eviction.add_candidates(0, victims, now_ms);
             eviction.candidates.len()
         };
         assert_eq!(count_after_search(1000), 1);
@@ -358,7 +417,7 @@ mod tests {
         let count_searches = |eviction: &mut Eviction| {
             let mut count = 0;
             while let Some(bytes) = eviction.candidate_bytes_wanted(|| 0).filter(|_| count < 99) {
-                eviction.start_search(bytes, 1);
+                eviction.start_search(bytes.min(1), 1, 5, 0);
                 let victim = Victim {
                     score: 0,
                     db: 0,
@@ -368,9 +427,9 @@ mod tests {
                 };
                 let victims = Victims {
                     keys: vec![victim],
-                    no_evictable_keys: false,
+                    ..Victims::default()
                 };
-                eviction.add_candidates(victims, 0);
+                eviction.add_candidates(0, victims, 0);
                 count += 1;
             }
             count
@@ -417,12 +476,12 @@ mod tests {
             ..Eviction::default()
         };
         assert!(eviction.candidate_bytes_wanted(|| 1000).is_some());
-        eviction.start_search(1, 1);
+        eviction.start_search(1, 1, 5, 1000);
         assert!(
             eviction.candidate_bytes_wanted(|| 1000).is_none(),
             "no second search may start while one is running"
         );
-        eviction.add_candidates(Victims::default(), 1000);
+        eviction.add_candidates(0, Victims::default(), 1000);
         eviction.start_iteration();
         assert!(
             eviction.candidate_bytes_wanted(|| 1001).is_none(),

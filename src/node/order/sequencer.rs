@@ -433,17 +433,23 @@ impl Sequencer {
         state.eviction.candidate_bytes_wanted(clock::monotonic_ms)
     }
 
-    /// Starts a search for `bytes` of eviction candidates, and returns the request for each of the `shards` shards.
-    pub fn start_victim_search(&self, bytes: u64, shards: usize) -> VictimSearch {
-        self.state.borrow_mut().eviction.start_search(bytes, shards)
+    /// See [`Eviction::start_search`].
+    pub fn start_victim_search(
+        &self,
+        bytes: u64,
+        shards: usize,
+        samples: usize,
+    ) -> Vec<(usize, VictimSearch)> {
+        self.eviction()
+            .start_search(bytes, shards, samples, clock::monotonic_ms())
     }
 
     /// Adds a shard's eviction candidates, which the next entries evict as needed.
-    pub fn add_victims(&self, victims: Victims) {
+    pub fn add_victims(&self, shard: usize, victims: Victims) {
         let mut state = self.state.borrow_mut();
         state
             .eviction
-            .add_candidates(victims, clock::monotonic_ms());
+            .add_candidates(shard, victims, clock::monotonic_ms());
         state.schedule.needs_poll |= state.eviction.needs_eviction_entry();
     }
 

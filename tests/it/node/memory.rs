@@ -135,6 +135,41 @@ fn allkeys_lru_keeps_recently_read_keys() {
 }
 
 #[test]
+fn eviction_follows_the_policy_when_one_shard_has_most_keys() {
+    let server = Server::with_cores(4, &[]);
+    let mut client = server.client();
+    set_maxmemory_above_usage(&mut client, 12_000_000, "volatile-ttl");
+    assert_eq!(write_keys(&mut client, 0, 300, " EX 100000"), 0);
+    let value = "v".repeat(4000);
+    for batch in 0..120 {
+        let lines = (0..50).map(|n| format!("SET {{tag}}:{batch}:{n} {value} EX 1000\r\n"));
+        client.send(lines.collect::<String>());
+        assert!((0..50).all(|_| client.reply() == ok()));
+    }
+    assert!(info_number(&mut client, "evicted_keys") > 2000);
+    let lines = (0..300).map(|n| format!("EXISTS key:{n}\r\n"));
+    client.send(lines.collect::<String>());
+    let kept = (0..300).filter(|_| client.reply() == integer(1)).count();
+    assert!(kept >= 290, "{kept} of the 300 keys that expire last");
+}
+
+#[test]
+fn a_key_from_a_checkpoint_does_not_rank_below_a_new_key_under_lfu() {
+    let args = ["--maxmemory-policy", "allkeys-lfu", "--lfu-decay-time", "0"];
+    let mut server = Server::with_cores(3, &args);
+    server
+        .client()
+        .expect(&[("SET old v", "OK"), ("SAVE", "OK")]);
+    server.stop(libc::SIGTERM);
+    server.launch();
+    server.client().expect(&[
+        ("SET new v", "OK"),
+        ("OBJECT FREQ new", ":5"),
+        ("OBJECT FREQ old", ":6"),
+    ]);
+}
+
+#[test]
 fn a_volatile_policy_never_evicts_keys_without_a_ttl() {
     let server = Server::start(&[]);
     let mut client = server.client();
