@@ -7,8 +7,8 @@
 //! - No replicated state is derived from an access clock, since replicas serve different reads.
 //! - An entry gets an access clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory
 //!   or time.
-//! - Checkpoints hold no clocks. All keys that lack one share an *assumed clock*, as if they had been accessed once when
-//!   they were loaded or the policy was set.
+//! - Checkpoints hold no clocks. The loaded keys share an *assumed clock*, as if they had been accessed once at that
+//!   time. A change of policy discards it: keys that were not accessed since then are evicted first.
 
 use std::mem::discriminant;
 
@@ -42,28 +42,30 @@ pub enum AccessTracking {
 #[derive(Default, Clone)]
 pub(super) struct AccessTracker {
     tracking: AccessTracking,
-    /// The time of the assumed clock, in Unix ms. `None` from loading a checkpoint until the next `set_tracking`.
-    since_ms: Option<u64>,
+    /// The time of the assumed clock, in Unix ms. `u64::MAX` from loading a checkpoint until the next `set_tracking`.
+    loaded_at_ms: Option<u64>,
     /// The state of the random generator for the LFU counter's probabilistic increments.
     rng_state: u64,
 }
 
 impl AccessTracker {
     pub fn set_tracking(&mut self, tracking: AccessTracking, now_ms: u64) {
-        if self.since_ms.is_none() || discriminant(&tracking) != discriminant(&self.tracking) {
-            self.since_ms = Some(now_ms);
+        if self.loaded_at_ms == Some(u64::MAX) {
+            self.loaded_at_ms = Some(now_ms);
+        } else if discriminant(&tracking) != discriminant(&self.tracking) {
+            self.loaded_at_ms = None;
         }
         self.tracking = tracking;
     }
 
     /// Restarts the assumed clock, for the keys of a checkpoint.
     pub fn mark_loaded(&mut self) {
-        self.since_ms = None;
+        self.loaded_at_ms = Some(u64::MAX);
     }
 
     /// The clock of the keys that have none of their own. `now_ms` lies in the past while the log is replayed.
     pub fn assumed_clock(&self, now_ms: u64) -> Option<AccessClock> {
-        let since_ms = self.since_ms.map_or(now_ms, |ms| ms.min(now_ms));
+        let since_ms = self.loaded_at_ms?.min(now_ms);
         match self.tracking {
             AccessTracking::Off => None,
             AccessTracking::Recency => Some(AccessClock::from_idle_time(since_ms, 0)),
@@ -160,6 +162,7 @@ mod tests {
         let counter = |tracker: &AccessTracker, now_ms| {
             tracker.assumed_clock(now_ms).unwrap().frequency(now_ms, 1)
         };
+        tracker.mark_loaded();
         tracker.set_tracking(LFU, NOW_MS);
         assert!(counter(&tracker, NOW_MS) > LFU_COUNTER_INITIAL);
         assert_eq!(counter(&tracker, NOW_MS - 86_400_000), LFU_COUNTER_ASSUMED);
@@ -169,6 +172,8 @@ mod tests {
         tracker.mark_loaded();
         tracker.set_tracking(LFU, later_ms);
         assert_eq!(counter(&tracker, later_ms), LFU_COUNTER_ASSUMED);
+        tracker.set_tracking(AccessTracking::Recency, later_ms);
+        assert_eq!(tracker.assumed_clock(later_ms), None);
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl Keyspace {
 }
 
 impl Database {
-    /// The LRU or LFU clock of the keys that have none of their own; `None` under any other policy.
+    /// The LRU or LFU clock of the keys that have none of their own, if they were loaded under the current policy.
     pub fn assumed_clock(&self, now_ms: u64) -> Option<AccessClock> {
         self.access_tracker.assumed_clock(now_ms)
     }

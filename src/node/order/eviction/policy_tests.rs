@@ -229,6 +229,7 @@ fn lfu_evicts_new_unread_keys_before_those_of_a_checkpoint() {
         .0
         .set_access_tracking(AccessTracking::Off, NOW_MS);
     node.add((0, 0), Kind::Cold, 500);
+    node.shards[0].0.mark_loaded(1);
     node.shards[0].0.set_access_tracking(tracking, NOW_MS);
     node.add((0, 0), Kind::Hot, 1000);
     assert!(count_of(&node.evict(200, 1), Kind::Cold) <= 2);
