@@ -23,6 +23,10 @@ static SAMPLE_COUNT: AtomicU64 = AtomicU64::new(0);
 /// OS.
 const FRAGMENTATION_WINDOW_SAMPLES: u64 = 10;
 
+/// The resident memory of a busy core beyond its allocations: its stacks, its receive buffers and a partly used allocator
+/// page for each size class. It is no fragmentation, since neither defragmentation nor eviction can release it.
+const CORE_RESIDENT_BYTES: u64 = 1 << 20;
+
 /// The machine's memory, or the cgroup's limit if that is lower. Read once; 0 if unknown.
 pub fn total_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
@@ -114,9 +118,9 @@ pub fn peak_used_bytes() -> u64 {
 
 /// Samples allocated and resident memory for [`peak_used_bytes`] and [`fragmented_bytes`]. Called about ten times a
 /// second.
-pub fn sample_usage() {
+pub fn sample_usage(cores: usize) {
     PEAK_BYTES.fetch_max(used_bytes(), Ordering::Relaxed);
-    let wasted = wasted_bytes();
+    let wasted = wasted_bytes().saturating_sub(cores as u64 * CORE_RESIDENT_BYTES);
     let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)

@@ -58,7 +58,7 @@ impl Engine {
         crate::rt::allocator::run_periodic_maintenance();
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
-            self.memory.sample();
+            self.memory.sample(self.layout.cores);
             crate::rt::allocator::adjust_huge_pages(self.config.allows_huge_pages());
             raft.tick(self.config.checkpoint_log_bytes());
             raft.track_outages(&self.catalog);

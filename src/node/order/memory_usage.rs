@@ -76,9 +76,9 @@ impl MemoryUsage {
     }
 
     /// Updates the peak, and in the server the fragmentation estimate. Called about ten times a second.
-    pub fn sample(&self) {
+    pub fn sample(&self, cores: usize) {
         match self {
-            MemoryUsage::Process => memory::sample_usage(),
+            MemoryUsage::Process => memory::sample_usage(cores),
             MemoryUsage::Dataset(dataset) => {
                 dataset.peak_bytes.fetch_max(self.bytes(), Relaxed);
             }

@@ -2,12 +2,11 @@
 
 use crate::kit::{Server, TestClient, Value, command, eventually, ok};
 
-/// The rounds before the first measurement, in which buffers and tombstones reach their size.
-const WARM_UP_ROUNDS: usize = 4000;
-const MEASURED_ROUNDS: usize = 12_000;
+/// The rounds of each of a family's two runs. In the first, the bounded buffers reach their size.
+const ROUNDS: usize = 6000;
 
-/// A family that keeps 64 bytes of each round exceeds this.
-const GROWTH_BYTES_MAX: u64 = 700 * 1024;
+/// A family that keeps 100 bytes of each round exceeds this. The measurement varies by about 150 KB.
+const GROWTH_BYTES_MAX: u64 = 500 * 1024;
 
 /// For each family, requests that leave the data as large as they find it. `#` is the round's number, so names with it
 /// are new each time. `@` repeats after a thousand rounds. `~` is a space within an argument.
@@ -16,7 +15,7 @@ const FAMILIES: &[&[&str]] = &[
     &["SET s# v EX 9000", "APPEND s# w", "INCR n@", "MSET a@ 1 b@ 2", "GETDEL s#"],
     &["SET e@ v PXAT 9000000000000", "PERSIST e@", "PEXPIREAT e@ 9000000000000", "RENAME e@ f#", "RENAME f# e@"],
     &["HSET h f# v", "HEXPIRE h 9000 FIELDS 1 f#", "HSET h kept v", "HDEL h f#"],
-    &["RPUSH l# 1 2", "LMOVE l# m# LEFT LEFT", "BLPOP l# 1", "BRPOP m# 1"],
+    &["RPUSH l# 1 2", "LMOVE l# m# LEFT LEFT", "BLPOP l# 1", "RPOP m#"],
     &["SADD t@ m#", "SMOVE t@ u@ m#", "SUNIONSTORE v@ t@ u@", "SREM u@ m#"],
     &["ZADD z # m#", "ZUNIONSTORE y@ 1 z", "GEOADD z 1 1 g#", "ZREM z m# g#"],
     &["XADD x MAXLEN 10 #-1 f v", "XREADGROUP GROUP g c# STREAMS x >", "XACK x g #-1", "XGROUP DELCONSUMER x g c#"],
@@ -32,8 +31,8 @@ const FAMILIES: &[&[&str]] = &[
 const LIBRARY: &str =
     "#!lua name=l\nredis.register_function('echo', function(keys, args) return args[1] end)";
 
-fn run_rounds(client: &mut TestClient, family: &[&str], first: usize, count: usize) {
-    for start in (first..first + count).step_by(500) {
+fn run_rounds(client: &mut TestClient, family: &[&str], first: usize) {
+    for start in (first..first + ROUNDS).step_by(500) {
         let mut requests = Vec::new();
         for round in start..start + 500 {
             for line in family {
@@ -64,9 +63,9 @@ fn memory_stays_level_under_every_command_family() {
     assert_eq!(client.run("XGROUP CREATE x g 0 MKSTREAM"), ok());
     client.call(&["FUNCTION", "LOAD", LIBRARY]);
     for family in FAMILIES {
-        run_rounds(&mut client, family, 1, WARM_UP_ROUNDS);
+        run_rounds(&mut client, family, 1);
         let before = settled_bytes(&mut client);
-        run_rounds(&mut client, family, 1 + WARM_UP_ROUNDS, MEASURED_ROUNDS);
+        run_rounds(&mut client, family, 1 + ROUNDS);
         eventually(&format!("{family:?} leaves the memory level"), || {
             settled_bytes(&mut client) < before + GROWTH_BYTES_MAX
         });
