@@ -102,6 +102,11 @@ const HUGE_PAGES_WASTE_DIVISOR: u64 = 16;
 
 static ARE_HUGE_PAGES_ENABLED: AtomicBool = AtomicBool::new(false);
 
+/// Resident memory may exceed the limit by this fraction of it, or by this many bytes, before free memory is returned at
+/// once. Within that, a full cache reuses its pages without faults.
+const PURGE_SLACK_DIVISOR: u64 = 16;
+const PURGE_SLACK_BYTES_MIN: u64 = 8 << 20;
+
 /// The amount of memory that must have been freed before calling [`AllocatorHooks::collect`] is worthwhile.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 
@@ -134,6 +139,19 @@ pub fn run_periodic_maintenance() {
         HIGH_WATER_BYTES.set(now);
     } else {
         HIGH_WATER_BYTES.set(high.max(now));
+    }
+}
+
+/// Has free memory returned to the OS without the allocator's delay of a second, if it raises the resident memory well
+/// above `limit_bytes`; 0 means no limit. One core calls it about ten times a second.
+pub fn purge_if_over(limit_bytes: u64) {
+    let Some(hooks) = HOOKS.get().filter(|_| limit_bytes > 0) else {
+        return;
+    };
+    let (used, wasted) = (allocated_bytes().unwrap_or(0), wasted_bytes());
+    let slack = (limit_bytes / PURGE_SLACK_DIVISOR).max(PURGE_SLACK_BYTES_MIN);
+    if wasted > slack && used + wasted > limit_bytes.saturating_add(slack) {
+        discard(PurgeOnDrop(hooks.collect));
     }
 }
 

@@ -14,7 +14,7 @@ use crate::node::core::message::Message;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
 use crate::psync::{self, Pipe};
-use crate::rt::Parker;
+use crate::rt::{Parker, allocator};
 use crate::shard::Shard;
 
 use super::reclaim::DEFRAG_SLICE_PER_TICK;
@@ -55,11 +55,12 @@ impl Engine {
 
     /// Periodic work, about ten times a second.
     pub fn tick(&mut self) {
-        crate::rt::allocator::run_periodic_maintenance();
+        allocator::run_periodic_maintenance();
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample(self.layout.cores);
-            crate::rt::allocator::adjust_huge_pages(self.config.allows_huge_pages());
+            allocator::purge_if_over(self.memory_limit_bytes());
+            allocator::adjust_huge_pages(self.config.allows_huge_pages());
             raft.tick(self.config.checkpoint_log_bytes());
             raft.track_outages(&self.catalog);
             raft.poll_digests(self.outbox.routing.usage.range_prefix_bits_min());
