@@ -64,6 +64,13 @@ impl WriteBatcher {
     /// Whether the bytes in flight are below their bound.
     #[inline]
     pub fn has_capacity(&self) -> bool {
+        self.in_flight_bytes() < WRITES_IN_FLIGHT_SHARE.bytes_max
+    }
+
+    /// Whether the bytes in flight are also below this core's share of `maxmemory`. Only clients' writes wait for that:
+    /// reads and internal commands are small, and must not queue behind them.
+    #[inline]
+    pub fn has_capacity_for_client_write(&self) -> bool {
         self.in_flight_bytes() < self.in_flight_bytes_max
     }
 

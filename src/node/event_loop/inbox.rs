@@ -521,7 +521,7 @@ impl Engine {
         let reads_continue = *reason == Unavailable::NoReplicas;
         if !reads_continue {
             let timeout = NoQuorumTimeout(self.config.no_quorum_timeout_ms());
-            let has_capacity = self.has_capacity();
+            let has_capacity = self.writes.has_capacity_for_client_write();
             self.overdue
                 .on_batch_rejected(batch, timeout, has_capacity, clients);
         }

@@ -336,7 +336,8 @@ impl Engine {
         }
         match self.runs_in_local_group(target) {
             true => {
-                !self.has_capacity() && !self.has_only_unlogged_commands(client)
+                !self.writes.has_capacity_for_client_write()
+                    && !self.has_only_unlogged_commands(client)
                     || self.must_wait_for_earlier_batch(client, (true, durability))
             }
             false => self.must_wait_to_forward(client, target),

@@ -29,7 +29,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || client.has_remote_request_in_flight() {
+        if !self.writes.has_capacity_for_client_write() || client.has_remote_request_in_flight() {
             return Flow::Retry;
         }
         let slot = match self.shard_target(spec, args) {
