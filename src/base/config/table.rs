@@ -374,7 +374,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::CommandlogReplyLargerThan, "commandlog-reply-larger-than", "1048576", int(i64::MIN, i64::MAX), Runtime, "Size in bytes from which `COMMANDLOG` records a reply; -1 disables that log."),
     directive(Name::CommandlogLargeReplyMaxLen, "commandlog-large-reply-max-len", "128", int(i64::MIN, i64::MAX), Runtime, "Maximum number of entries in the log of large replies."),
     directive(Name::Maxmemory, "maxmemory", "0", ValueKind::MemoryOrPercent, Runtime, "Memory limit for eviction or OOM errors; the lowest among voters applies; 0: no limit."),
-    directive(Name::DisableThp, "disable-thp", "yes", Flag, Runtime, "Use no transparent huge pages; no: use them from 256 MB on, while little memory is wasted."),
+    directive(Name::DisableThp, "disable-thp", "yes", Flag, Runtime, "No transparent huge pages; no: use them from 256 MB on, unless memory is fragmented."),
     directive(Name::Activedefrag, "activedefrag", "yes", Flag, Runtime, "Move keys and members out of sparsely used pages, to return memory to the OS."),
     directive(Name::ActiveDefragIgnoreBytes, "active-defrag-ignore-bytes", "16mb", memory(0, i64::MAX), Runtime, "Fragmentation in bytes up to which defragmentation does not run."),
     directive(Name::ActiveDefragThresholdLower, "active-defrag-threshold-lower", "6", int(0, 1000), Runtime, "The same as a percentage of the memory in use."),

@@ -25,7 +25,8 @@ const FAMILIES: &[&[&str]] = &[
     &["WITH ONCE once# 1 INCR n@"],
     &["PUBLISH c# m", "SPUBLISH c# m", "PUBSUB NUMSUB c#"],
     &["CLIENT TRACKING ON NOLOOP", "GET r#", "SET r# v", "DEL r#"],
-    &["CLIENT SETNAME c#", "SCAN 0 MATCH k# COUNT 1", "TYPE k#", "ACL DRYRUN default GET k#"],
+    &["CLIENT SETNAME c#", "TYPE k#", "ACL DRYRUN default GET k#"],
+    &["SCAN 0 MATCH k# COUNT 1"],
 ];
 
 const LIBRARY: &str =
@@ -63,6 +64,7 @@ fn memory_stays_level_under_every_command_family() {
     assert_eq!(client.run("XGROUP CREATE x g 0 MKSTREAM"), ok());
     client.call(&["FUNCTION", "LOAD", LIBRARY]);
     for family in FAMILIES {
+        let mut client = server.client();
         run_rounds(&mut client, family, 1);
         let before = settled_bytes(&mut client);
         run_rounds(&mut client, family, 1 + ROUNDS);
