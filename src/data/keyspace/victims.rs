@@ -39,6 +39,8 @@ pub struct Victims {
     pub keys: Vec<Victim>,
     /// The shard has no key that the policy may evict, other than receipts.
     pub no_evictable_keys: bool,
+    /// Most of the sampled keys were receipts.
+    pub has_mostly_receipts: bool,
     /// Another search may find more victims right away.
     pub may_find_more: bool,
     /// Empty unless the search was a survey.
@@ -202,7 +204,7 @@ impl Keyspace {
         let mut scores = Vec::with_capacity(survey_len);
         // A small shard runs out of keys that are neither selected yet nor below `score_min`.
         let mut budget = EVICTION_SCAN_KEYS.min(2 * samples * all + EVICTION_SURVEY_KEYS);
-        let (mut sampled_count, mut selectable_count) = (0, 0);
+        let (mut sampled_count, mut selectable_count, mut receipt_count) = (0, 0, 0);
         while budget > 0 && (victims.keys.len() < search.key_count || scores.len() < survey_len) {
             budget = budget.saturating_sub(samples);
             // Pick a database with probability proportional to its key count.
@@ -211,6 +213,7 @@ impl Keyspace {
             let database = self.db(db);
             let sample = database.sample(samples, policy.volatile, seed);
             sampled_count += sample.len();
+            receipt_count += sample.iter().filter(|entry| is_receipt(**entry)).count();
             // An empty sample counts too, so that a series of searches always ends.
             pool.sampled_since_selectable += sample.len().max(1);
             pool.sampled_since_evictable += sample.len();
@@ -237,6 +240,7 @@ impl Keyspace {
         };
         let conclusive = (EVICTION_SAMPLE_PASSES * all).max(EVICTION_SCAN_KEYS / 2);
         victims.no_evictable_keys = pool.sampled_since_evictable >= conclusive;
+        victims.has_mostly_receipts = 2 * receipt_count > sampled_count;
         victims.may_find_more = pool.sampled_since_selectable < conclusive;
         victims
     }

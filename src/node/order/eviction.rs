@@ -82,7 +82,7 @@ pub struct Eviction {
     search: Search,
     /// The mean size of the candidates in the last search that found any.
     victim_bytes_mean: Option<u64>,
-    /// No shard had an evictable key in the last complete search.
+    /// The last complete search found no evictable key, or too few among receipts.
     is_out_of_evictable_keys: bool,
     /// When the last search ended, if there was nothing to find.
     last_empty_search_at_ms: Option<u64>,
@@ -103,6 +103,7 @@ struct Search {
     found_keys: usize,
     found_bytes: u64,
     has_evictable_keys: bool,
+    has_mostly_receipts: bool,
     may_find_more: bool,
 }
 
@@ -167,11 +168,15 @@ impl Eviction {
         self.holding_since_ms.is_some() || !self.candidates.is_empty() && self.excess_bytes(0) > 0
     }
 
+    fn rise_bytes_max(&self) -> u64 {
+        USAGE_RISE_BYTES_MAX.max(self.limit_bytes / HOLD_RISE_DIVISOR)
+    }
+
     /// Whether the next entry must take no writes, because eviction has fallen behind them.
     #[inline]
     pub fn should_hold_writes(&mut self, now_ms: u64) -> bool {
         let can_evict = self.is_eviction_allowed && self.last_empty_search_at_ms.is_none();
-        let rise_max = USAGE_RISE_BYTES_MAX.max(self.limit_bytes / HOLD_RISE_DIVISOR);
+        let rise_max = self.rise_bytes_max();
         let is_behind = self.lowest_usage_bytes.is_some_and(|lowest| {
             self.limit_bytes > 0 && self.usage.bytes() > lowest.max(self.limit_bytes) + rise_max
         });
@@ -262,6 +267,7 @@ impl Eviction {
         search.found_keys += victims.keys.len();
         search.found_bytes += bytes;
         search.has_evictable_keys |= !victims.no_evictable_keys;
+        search.has_mostly_receipts |= victims.has_mostly_receipts;
         search.may_find_more |= victims.may_find_more;
         self.shares.add_survey(shard, victims.survey);
         if self.candidates.is_empty() {
@@ -279,7 +285,12 @@ impl Eviction {
     fn end_search(&mut self, now_ms: u64) {
         let search = &self.search;
         let is_empty = search.has_asked_all_shards && search.found_keys == 0;
-        self.is_out_of_evictable_keys = is_empty && !search.has_evictable_keys;
+        // Writes may keep adding a few evictable keys, while their receipts take far more than those free.
+        let is_outgrown = search.has_mostly_receipts
+            && search.found_keys <= search.wanted_keys / 2
+            && search.found_bytes < CANDIDATE_RESERVE_BYTES
+            && self.usage.bytes() > self.limit_bytes.saturating_add(2 * self.rise_bytes_max());
+        self.is_out_of_evictable_keys = is_empty && !search.has_evictable_keys || is_outgrown;
         self.last_empty_search_at_ms = (is_empty && !search.may_find_more).then_some(now_ms);
         if let Some(mean) = search.found_bytes.checked_div(search.found_keys as u64) {
             self.victim_bytes_mean = Some(mean.max(1));
@@ -466,6 +477,29 @@ mod tests {
         assert!(!holds_at(103, 3 + EVICTION_HOLD_MS_MAX));
         assert!(holds_at(103, 100) && !holds_at(101, 101));
         assert!(!holds_at(60, 102) && !holds_at(65, 103) && holds_at(68, 104));
+    }
+
+    #[test]
+    fn memory_is_full_once_receipts_outgrow_the_few_evictable_keys() {
+        let usage = MemoryUsage::new(1);
+        let mut eviction = Eviction {
+            usage: usage.clone(),
+            limit_bytes: 16 << 20,
+            is_eviction_allowed: true,
+            ..Eviction::default()
+        };
+        let mut is_full_at = |megabytes: usize, has_mostly_receipts| {
+            usage.publish(0, None, || megabytes << 20);
+            eviction.start_search(1 << 20, 1, 5, 0);
+            let victims = Victims {
+                has_mostly_receipts,
+                may_find_more: true,
+                ..Victims::default()
+            };
+            eviction.add_candidates(0, victims, 0);
+            eviction.is_memory_full()
+        };
+        assert!(!is_full_at(17, true) && is_full_at(19, true) && !is_full_at(19, false));
     }
 
     #[test]
