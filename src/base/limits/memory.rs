@@ -46,8 +46,13 @@ pub const LARGE_INPUT_SHARE: MemoryShare = MemoryShare {
 /// The input that a connection may buffer without a permit: two receive buffers, so that ordinary requests need none.
 pub const LARGE_INPUT_BYTES_MIN: usize = 64 * KIB;
 
-/// How long a permit counts against [`LARGE_INPUT_SHARE`], so that a stalled sender holds up the others only briefly.
-pub const LARGE_INPUT_PERMIT_MS: u64 = 500;
+/// How long a permit counts against [`LARGE_INPUT_SHARE`] while its sender delivers nothing, and the rate of input that
+/// prolongs it: 20 MB/s. So stalled and slow senders hold up the others only briefly.
+pub const LARGE_INPUT_PERMIT_MS: u64 = 250;
+pub const LARGE_INPUT_BYTES_PER_MS_MIN: usize = 20_000;
+
+/// How long a permit counts while its input waits for the node, as in a stall of the disk.
+pub const LARGE_INPUT_BACKLOG_PERMIT_MS: u64 = 3000;
 
 /// A core is crowded once this many of its connections wait for a permit, and for this long after. Each crowded period
 /// begins with a pass over all connections, so a few large requests must not cause one.
@@ -78,6 +83,9 @@ pub const COMPILED_SCRIPTS_SHARE: MemoryShare = MemoryShare {
     bytes_min: 2 * MIB,
     bytes_max: 512 * MIB,
 };
+
+/// While memory is free, compiled scripts may exceed their share, up to this fraction of the limit.
+pub const COMPILED_SCRIPTS_SPARE_DIVISOR: u64 = 4;
 
 /// When memory is short, a compiled script is dropped once it has not run for this long, or at most twice as long.
 pub const COMPILED_SCRIPT_IDLE_MS: u64 = 1000;

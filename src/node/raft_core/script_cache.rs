@@ -4,7 +4,10 @@
 use std::cell::Cell;
 
 use crate::base::clock;
-use crate::base::limits::{COMPILED_SCRIPT_IDLE_MS, COMPILED_SCRIPTS_SHARE, MEMORY_SHORT_DIVISOR};
+use crate::base::limits::{
+    COMPILED_SCRIPT_IDLE_MS, COMPILED_SCRIPTS_SHARE, COMPILED_SCRIPTS_SPARE_DIVISOR,
+    MEMORY_SHORT_DIVISOR,
+};
 use crate::catalog::Catalog;
 use crate::command::lua;
 
@@ -25,7 +28,11 @@ impl ScriptCacheTrimmer {
     /// Called about ten times a second, with the effective `maxmemory` and the usage that counts towards it.
     pub fn tick(&self, catalog: &Catalog, limit_bytes: u64, used_bytes: u64) {
         let bytes_max = COMPILED_SCRIPTS_SHARE.of(limit_bytes);
-        lua::set_compiled_bytes_max(bytes_max);
+        let free_bytes = limit_bytes.saturating_sub(used_bytes);
+        let spare_bytes = (lua::total_compiled_bytes() as u64 + free_bytes / 2)
+            .min(limit_bytes / COMPILED_SCRIPTS_SPARE_DIVISOR);
+        let ceiling = (spare_bytes as usize).clamp(bytes_max, COMPILED_SCRIPTS_SHARE.bytes_max);
+        lua::set_compiled_bytes_max(ceiling);
         if self.may_have_removed_code.get() {
             let is_done = lua::retain_compiled(|compiled| match compiled.is_library {
                 true => catalog.library(compiled.name).is_some(),
@@ -37,7 +44,7 @@ impl ScriptCacheTrimmer {
         let is_memory_short =
             limit_bytes > 0 && used_bytes > limit_bytes - limit_bytes / MEMORY_SHORT_DIVISOR;
         // A VM evicts only from its own cache, so another VM's idle scripts must not take the whole share.
-        let is_share_short = bytes > bytes_max - bytes_max / 4;
+        let is_share_short = bytes > ceiling - ceiling / 4;
         let now_ms = clock::monotonic_ms();
         if (is_share_short || is_memory_short && bytes > 0)
             && now_ms >= self.last_trim_ms.get() + COMPILED_SCRIPT_IDLE_MS

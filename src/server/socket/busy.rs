@@ -58,6 +58,9 @@ impl Connections {
                 self.to_rearm.push(id);
             }
         }
+        if !self.awaiting_permits.is_empty() {
+            self.poll_permits(&ring);
+        }
         self.rearm_receives(&ring);
         self.reap(now_ms);
         let mut waiting = std::mem::take(&mut self.waiting);

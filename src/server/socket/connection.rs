@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::limits::{
-    INPUT_PAUSE_BYTES, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES, SHUTDOWN_LINGER_ACTIVITY_MS,
+    INPUT_PAUSE_BYTES, LARGE_INPUT_BYTES_MIN, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES,
+    SHUTDOWN_LINGER_ACTIVITY_MS,
 };
 use crate::client::{Client, Flow};
 use crate::command::session::Role;
@@ -49,6 +50,8 @@ pub struct Connection {
     pub permit: Option<Arc<Permit>>,
     /// The connection is listed in `Connections::awaiting_permits`.
     pub is_queued_for_permit: bool,
+    /// A long script is running, and more input is needed before the next request can be answered from within it.
+    pub is_read_during_script: bool,
     /// `Connections::receive_count` at the last input.
     pub last_receive_number: u64,
     /// The client has closed its side: it sends nothing more.
@@ -92,6 +95,7 @@ impl Connection {
             input: QueryBuffer::default(),
             permit: None,
             is_queued_for_permit: false,
+            is_read_during_script: false,
             last_receive_number: 0,
             peer_closed: false,
             may_be_sending: false,
@@ -143,10 +147,15 @@ impl Connection {
         bytes + decoder.map_or(0, |decoder| decoder.missing_bytes(bytes))
     }
 
-    /// Allocates the rest of a partly received argument, unless that needs a permit.
+    /// Allocates the rest of a partly received argument, unless that needs a permit. Under `maxmemory`, a huge one must
+    /// also have begun to arrive, so that a mere header evicts no keys.
     pub fn reserve_input(&mut self) {
+        let is_only_declared = self.permit.is_some()
+            && self.input.len() < LARGE_INPUT_BYTES_MIN
+            && self.declared_input_bytes() > BUFFER_BYTES_RETAINED;
         if let Some(decoder) = self.requests.partial_request()
             && !self.awaits_permit()
+            && !is_only_declared
         {
             self.input.reserve_for_partial_request(decoder);
         }
@@ -187,13 +196,17 @@ impl Connection {
     pub fn serve_buffered(&mut self, serve: &mut dyn FnMut(&mut Client, Args<'_>) -> Flow) {
         let (client, before) = (&mut self.client, self.input.len());
         self.input.consume_with(|bytes| {
+            self.is_read_during_script = false;
             let (mut decoder, mut used) = (Decoder::default(), 0);
             while client.out.len() < OUTPUT_PAUSE_BYTES {
                 let rest = &bytes[used..];
                 let (length, buffer) = match decoder.decode(rest) {
                     Ok(Decoded::Request(length)) => (length, rest),
                     Ok(Decoded::Inline(length)) => (length, decoder.inline_buffer()),
-                    Ok(Decoded::Incomplete) => return (used, true),
+                    Ok(Decoded::Incomplete) => {
+                        self.is_read_during_script = true;
+                        return (used, true);
+                    }
                     Err(_) => break,
                 };
                 let spans = decoder.spans();
@@ -207,6 +220,7 @@ impl Connection {
         if self.input.len() != before {
             self.requests.clear();
         }
+        self.update_permit();
         if self.peer_closed && self.input.is_empty() {
             self.close_after_replies();
         }
@@ -214,6 +228,7 @@ impl Connection {
 
     /// Resumes dispatching the buffered input.
     pub fn resume(&mut self, id: u64, engine: &mut Engine, scratch: &mut DecodeScratch) {
+        self.is_read_during_script = false;
         if self.input.len() > INPUT_PAUSE_BYTES {
             self.client.backlog.on_buffer_full();
         }
@@ -222,11 +237,15 @@ impl Connection {
             return self.close_if_eof();
         }
         let mut input = std::mem::take(&mut self.input);
+        let before = input.len();
         input.consume_with(|bytes| {
             self.is_waiting = false;
             let used = self.dispatch_requests(bytes, id, engine, scratch);
             (used, !self.is_waiting && self.phase == Phase::Open)
         });
+        if input.len() < before && self.permit.take().is_some() {
+            input.shrink_to(0);
+        }
         input.shrink_to(BUFFER_BYTES_RETAINED);
         self.input = input;
         if self.phase != Phase::Open {
@@ -395,11 +414,9 @@ impl Connection {
             )
     }
 
-    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients, and for
-    /// those that wait for a permit.
+    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
-        let is_waiting =
-            self.client.is_blocked() || self.client.snapshot.is_some() || self.awaits_permit();
+        let is_waiting = self.client.is_blocked() || self.client.snapshot.is_some();
         match is_waiting || self.client.session.role != Role::Normal {
             true => 0,
             false => now_ms.saturating_sub(self.client.session.last_active_ms),
@@ -407,15 +424,15 @@ impl Connection {
     }
 
     /// Whether to stop receiving because too much input is waiting to be dispatched. False if the input waits only
-    /// because the client has not read its replies: such a client may not read until it has sent all its requests. A
-    /// permit comes regardless.
+    /// because the client has not read its replies: such a client may not read until it has sent all its requests.
     pub fn should_pause_input(&self) -> bool {
-        let is_backlogged = self.is_waiting && self.input.len() > INPUT_PAUSE_BYTES;
+        let is_backlogged =
+            self.is_waiting && self.input.len() > INPUT_PAUSE_BYTES && !self.is_read_during_script;
         is_backlogged && !self.is_output_full() || self.awaits_permit()
     }
 
     /// Whether requests wait because the client does not read its replies.
-    fn is_output_full(&self) -> bool {
+    pub fn is_output_full(&self) -> bool {
         self.output_bytes() > OUTPUT_PAUSE_BYTES
     }
 
@@ -446,11 +463,6 @@ impl Connection {
     pub fn release_buffers(&mut self) {
         self.client.release_buffers();
         self.transport.release_buffers();
-        self.release_input_buffer();
-    }
-
-    /// Frees the input buffer if it is empty.
-    pub fn release_input_buffer(&mut self) {
         self.input.shrink_to(0);
     }
 

@@ -45,6 +45,8 @@ pub struct Connections {
     pub(super) has_deferred_connections: bool,
     /// Connections whose multishot receive must be submitted again.
     pub(super) to_rearm: Vec<u64>,
+    /// Connections whose send found no room, and counts as in flight until the next tick repeats it.
+    pub(super) sends_to_retry: Vec<u64>,
     /// The number of receives that have brought input.
     pub(super) receive_count: u64,
     /// Connections that are not read until they get a permit for large input.
@@ -126,6 +128,7 @@ impl Connections {
             cancelled_waits: Vec::new(),
             has_deferred_connections: false,
             to_rearm: Vec::new(),
+            sends_to_retry: Vec::new(),
             receive_count: 0,
             awaiting_permits: Vec::new(),
             crowded_until_ms: None,

@@ -192,14 +192,18 @@ impl Frontend for Connections {
     }
 
     fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
-        if !self.awaiting_permits.is_empty() && self.poll_permits(ring) {
-            engine.poll_for_memory();
+        if !self.awaiting_permits.is_empty() {
+            self.poll_permits(ring);
         }
         let mut any = self.rearm_receives(ring);
         if self.handoffs.has_pending() {
             any |= self.take_handoffs(ring, engine.now_ms());
         }
-        any | self.resume_waiting(engine) | self.rearm_receives(ring)
+        any |= self.resume_waiting(engine) | self.rearm_receives(ring);
+        if !self.awaiting_permits.is_empty() {
+            engine.poll_for_memory();
+        }
+        any
     }
 
     fn has_work(&self) -> bool {
@@ -220,7 +224,7 @@ impl Frontend for Connections {
                 continue;
             };
             connection.dirty = false;
-            connection.release_spent_permit();
+            connection.update_permit();
             if connection.client.was_unblocked_by_replicaof {
                 connection.close_after_replies();
             }
@@ -263,6 +267,9 @@ impl Frontend for Connections {
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
         self.apply_memory_limit(ring, engine);
+        for id in std::mem::take(&mut self.sends_to_retry) {
+            self.on_send(ring, id, Ok(0));
+        }
         for token in std::mem::take(&mut self.listeners_to_retry) {
             self.accept(ring, token);
         }

@@ -2,7 +2,9 @@
 //!
 //! A connection that has buffered or announced [`LARGE_INPUT_BYTES_MIN`] is read further only with a *permit*. The node grants
 //! permits in the order of the requests, while their total stays within [`LARGE_INPUT_SHARE`]. A permit counts until its
-//! request is answered, but no longer than [`LARGE_INPUT_PERMIT_MS`], so every waiting connection gets its turn.
+//! request is dispatched, or until it expires because its sender is slow. If a permit expires and no other request was
+//! dispatched in its time, the queue is not waiting for the node, and all are granted: the delays of stalled senders
+//! do not add up.
 //!
 //! A multishot receive can take a whole large request before the core sees its first byte. So while a core is *crowded*
 //! with waiting connections, its other connections receive one buffer at a time.
@@ -13,7 +15,8 @@ use std::sync::{Arc, Weak};
 
 use crate::base::clock;
 use crate::base::limits::{
-    INPUT_PAUSE_BYTES, LARGE_INPUT_BYTES_MIN, LARGE_INPUT_CROWD_MIN, LARGE_INPUT_CROWDED_MS,
+    INPUT_PAUSE_BYTES, LARGE_INPUT_BACKLOG_PERMIT_MS, LARGE_INPUT_BYTES_MIN,
+    LARGE_INPUT_BYTES_PER_MS_MIN, LARGE_INPUT_CROWD_MIN, LARGE_INPUT_CROWDED_MS,
     LARGE_INPUT_PERMIT_MS, LARGE_INPUT_SHARE,
 };
 use crate::base::sync::Mutex;
@@ -22,7 +25,7 @@ use crate::rt::Ring;
 use super::connection::Connection;
 use super::connections::Connections;
 
-/// The expiry of a permit that has not been granted.
+/// The grant time of a permit that has not been granted.
 const NOT_GRANTED: u64 = u64::MAX;
 
 /// A connection's permit, or its place in the queue for one. Dropping it frees either.
@@ -30,16 +33,17 @@ const NOT_GRANTED: u64 = u64::MAX;
 pub struct Permit {
     bytes: AtomicUsize,
     /// On the monotonic clock.
-    expires_ms: AtomicU64,
+    granted_ms: AtomicU64,
+    lifetime_ms: AtomicU64,
 }
 
 impl Permit {
     pub fn is_granted(&self) -> bool {
-        self.expires_ms.load(Relaxed) != NOT_GRANTED
+        self.granted_ms.load(Relaxed) != NOT_GRANTED
     }
 
     fn has_expired(&self, now_ms: u64) -> bool {
-        self.expires_ms.load(Relaxed) <= now_ms
+        now_ms.saturating_sub(self.granted_ms.load(Relaxed)) >= self.lifetime_ms.load(Relaxed)
     }
 }
 
@@ -51,13 +55,16 @@ pub(super) struct Permits(Mutex<PermitQueue>);
 struct PermitQueue {
     granted: Vec<Weak<Permit>>,
     waiting: VecDeque<Weak<Permit>>,
+    /// When a granted permit was last found to be freed.
+    last_freed_ms: u64,
 }
 
 impl Permits {
     fn request(&self, bytes: usize) -> Arc<Permit> {
         let permit = Arc::new(Permit {
             bytes: bytes.into(),
-            expires_ms: NOT_GRANTED.into(),
+            granted_ms: NOT_GRANTED.into(),
+            lifetime_ms: LARGE_INPUT_PERMIT_MS.into(),
         });
         self.0.lock().waiting.push_back(Arc::downgrade(&permit));
         permit
@@ -65,20 +72,29 @@ impl Permits {
 
     /// Grants the permits that fit within `bytes_max`, or the first one if none counts. O(granted permits).
     fn grant(&self, bytes_max: usize, now_ms: u64) {
-        let (mut queue, mut bytes) = (self.0.lock(), 0);
-        queue.granted.retain(|permit| {
-            let counted = permit.upgrade().filter(|one| !one.has_expired(now_ms));
-            bytes += counted.as_ref().map_or(0, |one| one.bytes.load(Relaxed));
-            counted.is_some()
+        let queue = &mut *self.0.lock();
+        if queue.granted.iter().any(|one| one.strong_count() == 0) {
+            queue.last_freed_ms = now_ms;
+        }
+        let (mut bytes, mut is_stalled) = (0, false);
+        queue.granted.retain(|permit| match permit.upgrade() {
+            Some(permit) if permit.has_expired(now_ms) => {
+                is_stalled |= queue.last_freed_ms <= permit.granted_ms.load(Relaxed);
+                false
+            }
+            Some(permit) => {
+                bytes += permit.bytes.load(Relaxed);
+                true
+            }
+            None => false,
         });
         while let Some(next) = queue.waiting.front().map(Weak::upgrade) {
             if let Some(permit) = next {
                 bytes += permit.bytes.load(Relaxed);
-                if bytes > bytes_max && !queue.granted.is_empty() {
+                if bytes > bytes_max && !queue.granted.is_empty() && !is_stalled {
                     return;
                 }
-                let expires_ms = now_ms + LARGE_INPUT_PERMIT_MS;
-                permit.expires_ms.store(expires_ms, Relaxed);
+                permit.granted_ms.store(now_ms, Relaxed);
                 queue.granted.push(Arc::downgrade(&permit));
             }
             queue.waiting.pop_front();
@@ -92,24 +108,32 @@ impl Connection {
         self.declared_input_bytes() >= LARGE_INPUT_BYTES_MIN
     }
 
-    /// The size to which the input may grow before another request is dispatched.
-    fn expected_input_bytes(&self) -> usize {
-        let backlog_bytes = usize::from(self.is_waiting) * INPUT_PAUSE_BYTES;
-        backlog_bytes.max(self.declared_input_bytes())
+    /// Whether the input is large, and waiting would let the node catch up. It would not if the connection is blocked,
+    /// does not read its replies, or is served from within a script.
+    #[inline]
+    pub(super) fn needs_permit(&self) -> bool {
+        self.has_large_input()
+            && !self.client.is_blocked()
+            && !self.is_output_full()
+            && !self.is_read_during_script
     }
 
-    /// Frees the permit, if the large input has been dispatched and its permit no longer needs to count.
+    /// Updates the size and lifetime of the permit, if there is one, or frees it if it is no longer needed.
     #[inline]
-    pub(super) fn release_spent_permit(&mut self) {
-        if let Some(permit) = &self.permit
-            && !self.has_large_input()
-            && (self.client.is_idle()
-                || !permit.is_granted()
-                || permit.has_expired(clock::monotonic_ms()))
-        {
+    pub(super) fn update_permit(&mut self) {
+        let Some(permit) = &self.permit else { return };
+        if !self.needs_permit() {
             self.permit = None;
-            self.release_input_buffer();
+            return;
         }
+        let (mut bytes, mut lifetime_ms) = (self.declared_input_bytes(), LARGE_INPUT_PERMIT_MS);
+        lifetime_ms += (self.input_bytes() / LARGE_INPUT_BYTES_PER_MS_MIN) as u64;
+        if self.is_waiting {
+            bytes = bytes.max(INPUT_PAUSE_BYTES);
+            lifetime_ms += LARGE_INPUT_BACKLOG_PERMIT_MS;
+        }
+        permit.bytes.store(bytes, Relaxed);
+        permit.lifetime_ms.store(lifetime_ms, Relaxed);
     }
 }
 
@@ -129,28 +153,32 @@ impl Connections {
         let Some(connection) = self.get(id).filter(|_| is_limited) else {
             return;
         };
-        let bytes = connection.expected_input_bytes();
-        if let Some(permit) = &connection.permit {
-            return permit.bytes.store(bytes, Relaxed);
+        if connection.permit.is_some() {
+            return connection.update_permit();
         }
-        let permit = connection.permit.insert(shared.permits().request(bytes));
+        connection.permit = Some(shared.permits().request(connection.declared_input_bytes()));
+        connection.update_permit();
         shared.permits().grant(bytes_max, clock::monotonic_ms());
-        if !permit.is_granted() && !std::mem::replace(&mut connection.is_queued_for_permit, true) {
+        if connection.awaits_permit()
+            && !std::mem::replace(&mut connection.is_queued_for_permit, true)
+        {
             self.awaiting_permits.push(id);
         }
     }
 
-    /// Resumes reading from the connections that no longer wait for a permit. Returns whether any still does.
+    /// Resumes reading from the connections that no longer wait for a permit.
     #[cold]
-    pub(super) fn poll_permits(&mut self, ring: &Ring) -> bool {
+    pub(super) fn poll_permits(&mut self, ring: &Ring) {
         let permits = self.shared.permits();
         permits.grant(self.large_input_bytes_max, clock::monotonic_ms());
-        let mut ids = std::mem::take(&mut self.awaiting_permits);
+        let (mut ids, now_ms) = (std::mem::take(&mut self.awaiting_permits), clock::now_ms());
         ids.retain(|id| {
             let Some(connection) = self.get(*id) else {
                 return false;
             };
-            connection.release_spent_permit();
+            connection.update_permit();
+            // The wait is not the client's idle time.
+            connection.client.session.last_active_ms = now_ms;
             connection.client.backlog.on_buffer_full();
             let is_queued = connection.awaits_permit();
             connection.is_queued_for_permit = is_queued;
@@ -164,7 +192,6 @@ impl Connections {
                 self.cancel_small_receives(ring);
             }
         }
-        !self.awaiting_permits.is_empty()
     }
 
     /// Cancels the receives of the connections without large input, which are then rearmed for a single buffer.
@@ -199,14 +226,25 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_stalled_sender_nor_a_closed_connection_holds_up_the_queue() {
+    fn the_delays_of_stalled_senders_do_not_add_up() {
         let permits = Permits::default();
-        let [stalled, closed, last] = [10; 3].map(|bytes| permits.request(bytes));
+        let [_stalled, closed, _also_stalled, last] = [10; 4].map(|bytes| permits.request(bytes));
         permits.grant(10, 0);
         drop(closed);
         permits.grant(10, LARGE_INPUT_PERMIT_MS - 1);
         assert!(!last.is_granted());
         permits.grant(10, LARGE_INPUT_PERMIT_MS);
-        assert!(stalled.is_granted() && last.is_granted());
+        assert!(last.is_granted());
+    }
+
+    #[test]
+    fn a_slow_sender_does_not_lift_the_limit_while_others_progress() {
+        let permits = Permits::default();
+        let [_slow, fast, next, after, last] = [5; 5].map(|bytes| permits.request(bytes));
+        permits.grant(10, 0);
+        drop(fast);
+        permits.grant(10, 5);
+        permits.grant(10, LARGE_INPUT_PERMIT_MS);
+        assert!(next.is_granted() && after.is_granted() && !last.is_granted());
     }
 }

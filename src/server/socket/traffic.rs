@@ -103,7 +103,7 @@ impl Connections {
     pub(super) fn after_receive(&mut self, ring: &Ring, id: u64, more: bool) {
         let query_bytes_max = self.limits.query_bytes_max;
         let is_crowded = self.crowded_until_ms.is_some();
-        if self.get(id).is_some_and(|one| one.has_large_input()) {
+        if self.get(id).is_some_and(|one| one.needs_permit()) {
             self.request_permit(id);
         }
         let Some(connection) = self.get(id) else {
@@ -145,6 +145,9 @@ impl Connections {
         });
         let is_crowded = self.crowded_until_ms.is_some();
         for id in ids {
+            if self.get(id).is_some_and(|one| one.needs_permit()) {
+                self.request_permit(id);
+            }
             if let Some(connection) = self.get(id)
                 && !connection.transport.receive_in_flight
                 && !connection.peer_closed
@@ -162,6 +165,10 @@ impl Connections {
     }
 
     pub(super) fn on_send(&mut self, ring: &Ring, id: u64, result: io::Result<usize>) {
+        if matches!(&result, Err(error) if error.kind() == io::ErrorKind::WouldBlock) {
+            // io_uring cannot wait for room in a socket whose peer has shut down its side: the socket polls as ready.
+            return self.sends_to_retry.push(id);
+        }
         self.counters.socket_writes += 1;
         self.counters.output_bytes += *result.as_ref().unwrap_or(&0) as u64;
         let Some(connection) = self.get(id) else {

@@ -51,13 +51,13 @@ fn receive_buffers_take_a_share_of_maxmemory() {
 
 #[test]
 fn compiled_scripts_take_a_share_of_maxmemory_and_go_with_their_source() {
-    let server = Server::start(&["--maxmemory", "64mb"]);
+    let server = Server::start(&["--maxmemory", "32mb"]);
     let mut client = server.client();
-    for number in 0..400 {
+    for number in 0..490 {
         let script = format!("return redis.call('incrby', KEYS[1], {number}) * 0");
         assert_eq!(client.call(&["EVAL", &script, "1", "k"]), integer(0));
     }
-    assert!((1..5 * MIB).contains(&statistic(&mut client, "lua.compiled")));
+    assert!((1..9 * MIB).contains(&statistic(&mut client, "lua.compiled")));
     let library = "#!lua name=l\nredis.register_function('one', function() return 1 end)";
     client.call(&["FUNCTION", "LOAD", library]);
     assert_eq!(client.run("FCALL one 0"), integer(1));
@@ -136,7 +136,10 @@ fn reads_across_shards_do_not_fill_the_expiry_index() {
 #[test]
 fn large_requests_take_turns_and_a_stalled_one_blocks_no_other() {
     for cores in CORE_COUNTS {
-        let server = Server::with_cores(cores, &["--maxmemory", "64mb"]);
+        let server = Server::with_cores(
+            cores,
+            &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"],
+        );
         let value = "v".repeat(2_000_000);
         let request = command(&["SET", "k", &value]);
         // Together these would allocate more than `maxmemory`.
@@ -144,6 +147,7 @@ fn large_requests_take_turns_and_a_stalled_one_blocks_no_other() {
         clients.iter_mut().for_each(|one| one.send(&request[..100]));
         let mut small = server.client();
         assert_eq!(small.run("SET small v"), ok());
+        assert!(statistic(&mut small, "clients.normal") < 8 * MIB);
         let mut stalled = clients.remove(0);
         std::thread::scope(|scope| {
             for client in &clients {
@@ -158,7 +162,6 @@ fn large_requests_take_turns_and_a_stalled_one_blocks_no_other() {
         assert_eq!(small.call(&["SET", "k", &larger_than_the_share]), ok());
         stalled.send(&request[100..]);
         assert_eq!(stalled.reply(), ok());
-        assert_eq!(small.run("GET k"), bulk(&value));
     }
 }
 

@@ -211,3 +211,15 @@ fn commands_inside_an_http_request_are_not_run() {
         page.expect_close();
     });
 }
+
+#[test]
+fn a_large_reply_arrives_whole_after_a_half_close() {
+    let server = Server::start(&[]);
+    let mut client = server.client();
+    assert_eq!(client.run("SETRANGE k 19999999 x").int(), 20_000_000);
+    client.send("GET k\r\n");
+    client.shutdown_write();
+    // Lets the socket's buffers fill up.
+    std::thread::sleep(std::time::Duration::from_millis(200));
+    assert_eq!(client.reply().bytes().len(), 20_000_000);
+}
