@@ -243,8 +243,12 @@ impl Connection {
             let used = self.dispatch_requests(bytes, id, engine, scratch);
             (used, !self.is_waiting && self.phase == Phase::Open)
         });
-        if input.len() < before && self.permit.take().is_some() {
-            input.shrink_to(0);
+        if input.len() < before {
+            // A request that has waited for the node starts the idle time only now.
+            self.client.session.last_active_ms = engine.now_ms();
+            if self.permit.take().is_some() {
+                input.shrink_to(0);
+            }
         }
         input.shrink_to(BUFFER_BYTES_RETAINED);
         self.input = input;
@@ -414,9 +418,12 @@ impl Connection {
             )
     }
 
-    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients.
+    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients, and while a
+    /// request waits for the node.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
-        let is_waiting = self.client.is_blocked() || self.client.snapshot.is_some();
+        let is_waiting = self.client.is_blocked()
+            || self.client.snapshot.is_some()
+            || self.is_waiting && !self.is_output_full();
         match is_waiting || self.client.session.role != Role::Normal {
             true => 0,
             false => now_ms.saturating_sub(self.client.session.last_active_ms),
