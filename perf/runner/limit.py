@@ -4,6 +4,7 @@ Each phase writes three times the limit in values of one size. The kept values a
 """
 
 import math
+import socket
 import statistics
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,6 +13,8 @@ from . import harness
 
 # Each is just below a size class of both allocators, so that rounding does not decide the comparison.
 VALUE_BYTES = (1000, 16_000, 460, 100_000, 4000)
+CLIENTS = 30
+BATCH_BYTES = 32_000
 PEAK_TARGET = 1.25
 KEPT_TARGET = 0.9
 
@@ -21,14 +24,31 @@ def peak_bytes(server: harness.Server) -> int:
     return int(status.split("VmHWM:")[1].split()[0]) * 1024
 
 
+def write(server: harness.Server, size: int, total_bytes: int) -> None:
+    """Sets new keys that begin with their size, with a batch in flight on each connection. Redis refuses a few
+    with OOM, which would end redis-benchmark; a server that refuses many keeps fewer values."""
+    depth = math.ceil(BATCH_BYTES / size)
+    request = b"*3\r\n$3\r\nSET\r\n$16\r\n%07d" % size + b"%09d\r\n"
+    value = b"$%d\r\n%b\r\n" % (size, b"v" * size)
+    with ExitStack() as stack:
+        address = ("127.0.0.1", server.port)
+        clients = [stack.enter_context(socket.create_connection(address, harness.TIMEOUT_S)) for _ in range(CLIENTS)]
+        replies = [stack.enter_context(client.makefile("rb")) for client in clients]
+        for batch in range(total_bytes // (size * depth)):
+            at = batch % CLIENTS
+            for _ in range(depth if batch >= CLIENTS else 0):
+                if not (reply := replies[at].readline()).startswith((b"+OK", b"-OOM")):
+                    raise RuntimeError(f"a SET got {reply!r}")
+            numbers = range(batch * depth, (batch + 1) * depth)
+            clients[at].sendall(b"".join(request % number + value for number in numbers))
+
+
 def measure(server: harness.Server, limit_bytes: int) -> tuple[float, float]:
     """The peak and the mean size of the kept values, as multiples of the limit."""
     kept = []
     for size in VALUE_BYTES:
-        requests = 3 * limit_bytes // size
-        load = ["-t", "set", "-r", 10**9, "-c", 30, "-P", math.ceil(8000 / size), "-d", size, "-n", requests]
-        harness.benchmark(server, [[str(word) for word in load]], "0,1")
-        lengths = [server.ask("STRLEN", server.ask("RANDOMKEY")) for _ in range(300)]
+        write(server, size, 3 * limit_bytes)
+        lengths = [int(server.ask("RANDOMKEY")[:7]) for _ in range(300)]
         kept.append(server.ask("DBSIZE") * statistics.mean(lengths) / limit_bytes)
     return peak_bytes(server) / limit_bytes, statistics.mean(kept)
 
