@@ -1,10 +1,10 @@
 //! Back-pressure on large input under `maxmemory`.
 //!
-//! A connection that has buffered or announced [`LARGE_INPUT_BYTES_MIN`] is read further only with a *permit*. The node grants
-//! permits in the order of the requests, while their total stays within [`LARGE_INPUT_SHARE`]. A permit counts until its
-//! request is dispatched, or until it expires because its sender is slow. If a permit expires and no other request was
-//! dispatched in its time, the queue is not waiting for the node, and all are granted: the delays of stalled senders
-//! do not add up.
+//! A connection that has buffered or announced [`LARGE_INPUT_BYTES_MIN`] is read further only with a *permit*. The
+//! node grants permits in the order of the requests, while their total stays within [`LARGE_INPUT_SHARE`]. A permit
+//! counts until its request is dispatched, or until it expires because its sender is slow. If a permit expires and no
+//! other request was dispatched in its time, the queue is not waiting for the node, and all are granted: the delays of
+//! stalled senders do not add up.
 //!
 //! A multishot receive can take a whole large request before the core sees its first byte. So while a core is *crowded*
 //! with waiting connections, its other connections receive one buffer at a time.
