@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crc::{CRC_16_XMODEM, Crc, Table};
 
@@ -186,7 +187,7 @@ impl Placement {
     }
 }
 
-/// A set of shard indexes, stored as a bitmask.
+/// A set of shard or core indexes, stored as a bitmask.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShardSet(u128);
 
@@ -199,6 +200,22 @@ impl ShardSet {
     #[inline]
     pub fn insert(&mut self, shard: usize) {
         self.0 |= 1 << shard;
+    }
+
+    #[inline]
+    pub fn remove(&mut self, shard: usize) {
+        self.0 &= !(1 << shard);
+    }
+
+    #[inline]
+    pub fn without(self, others: ShardSet) -> ShardSet {
+        ShardSet(self.0 & !others.0)
+    }
+
+    /// The number of members below `shard`.
+    #[inline]
+    pub fn rank(self, shard: usize) -> usize {
+        (self.0 & ((1 << shard) - 1)).count_ones() as usize
     }
 
     #[inline]
@@ -230,6 +247,26 @@ impl ShardSet {
             rest &= rest - 1;
             Some(shard)
         })
+    }
+}
+
+/// A [`ShardSet`] that threads share.
+#[derive(Debug, Default)]
+pub struct AtomicShardSet([AtomicU64; 2]);
+
+impl AtomicShardSet {
+    pub fn set(&self, shard: usize, is_member: bool) {
+        let (word, bit) = (&self.0[shard / 64], 1 << (shard % 64));
+        match is_member {
+            true => word.fetch_or(bit, Ordering::SeqCst),
+            false => word.fetch_and(!bit, Ordering::SeqCst),
+        };
+    }
+
+    #[inline]
+    pub fn get(&self) -> ShardSet {
+        let word = |index: usize| u128::from(self.0[index].load(Ordering::SeqCst));
+        ShardSet(word(0) | word(1) << 64)
     }
 }
 

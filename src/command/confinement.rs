@@ -1,89 +1,133 @@
-//! Decides whether a script is *confined*: whether it accesses only the hash slot of its declared keys. A confined
-//! script runs on the shard that owns that slot, without pausing the other shards.
+//! Decides whether a script is *confined*: whether it accesses only its declared keys or, if it runs on the shard that
+//! owns all of them, their hash slots. A confined script involves only the shards of its keys.
 //!
-//! With `script-undeclared-keys slot` or `no`, every script is confined. With `yes`, a script is confined only if
-//! static analysis ([`lua::find_call_sites`]) proves that each `redis.call` names a constant command and takes its keys
-//! from `KEYS`. Such a script gives the same result on one shard as on all, so each node runs the analysis itself, and
-//! the result is not stored in the Raft log. The analysis assumes that an original name means its original command or
-//! none, so it must not be used if [`Renames::reuse_a_name`](super::Renames::reuse_a_name).
+//! `script-undeclared-keys no` enforces the first, and `slot` the second, unless the script may publish.
+//! Otherwise a script is confined only if static analysis ([`lua::find_call_sites`]) proves that each `redis.call` names
+//! a constant command and takes its keys from `KEYS`. Such a script gives the same result on some shards as on all, so
+//! each node runs the analysis itself, and the result is not stored in the Raft log. The analysis assumes that an
+//! original name means its original command or none, so it must not be used if
+//! [`Renames::reuse_a_name`](super::Renames::reuse_a_name).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 
 use crate::base::limits::{SCRIPT_ANALYSED_BYTES_MAX, SCRIPT_ANALYSES_CACHED_MAX};
-use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, UndeclaredKeys};
 use crate::command::lua::{self, CallSite};
-use crate::net::resp::{Args, parse_int};
+use crate::net::resp::Args;
 
 use super::families::script::effective_script_limits;
 use super::families::script::scripts::Sha;
 use super::multi_shard::MultiShardKind;
-use super::spec::{Keys, Spec};
+use super::once::ONCE_ID;
+use super::spec::{KeyScope, Keys, Spec};
 use super::table::by_original_name;
+use super::transaction::{
+    EXEC_ID, decode_queued_command, for_each_db_key_without_catalog, transaction_args,
+};
 
-/// Identifies the code that a request runs.
+/// A script or function that a command runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ScriptIdentity {
-    Script(Sha),
-    Function,
+pub struct ScriptUse {
+    /// `None` for a function.
+    sha: Option<Sha>,
+    reach: ScriptReach,
 }
 
-impl ScriptIdentity {
-    /// Identifies the code that an `EVAL`, `EVALSHA` or `FCALL` runs, and returns it with the slot of its keys (0 if it
-    /// has none). `None` for any other command, a malformed request, or keys in several slots.
-    pub fn from_request(spec: &Spec, args: Args<'_>) -> Option<(ScriptIdentity, u16)> {
-        let name = match spec.name {
-            "eval" | "eval_ro" => ScriptIdentity::Script(Sha::from_body(args.try_get(1)?)),
-            "evalsha" | "evalsha_ro" => ScriptIdentity::Script(Sha::parse(args.try_get(1)?)?),
-            "fcall" | "fcall_ro" => ScriptIdentity::Function,
-            _ => return None,
+/// What is known about a command with scripts without the catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScriptReach {
+    /// One shard owns all its keys.
+    pub is_on_one_shard: bool,
+    /// It may publish, and there may be subscribers.
+    pub may_reach_subscribers: bool,
+}
+
+impl ScriptUse {
+    /// Replaces `found` with what an `EVAL`, `EVALSHA` or `FCALL` runs, or a transaction with such commands. Returns
+    /// whether nothing else in the command can touch undeclared keys.
+    pub fn find_all(
+        (spec, args): (&Spec, Args<'_>),
+        reach: ScriptReach,
+        found: &mut Vec<ScriptUse>,
+    ) -> bool {
+        found.clear();
+        let mut add = |spec: &Spec, args: Args<'_>| {
+            let sha = match spec.name {
+                "eval" | "eval_ro" => Some(Sha::from_body(args.try_get(1)?)),
+                "evalsha" | "evalsha_ro" => Some(Sha::parse(args.try_get(1)?)?),
+                "fcall" | "fcall_ro" => None,
+                _ => return None,
+            };
+            found.push(ScriptUse { sha, reach });
+            Some(())
         };
-        let count = usize::try_from(parse_int(args.try_get(2)?)?).ok()?;
-        let mut slots = args.iter_from(3).take(count).map(slot_of);
-        let slot = slots.next().unwrap_or(0);
-        slots.all(|other| other == slot).then_some((name, slot))
+        let transaction = transaction_args(spec, args);
+        let Some(transaction) = transaction.filter(|_| matches!(spec.id, EXEC_ID | ONCE_ID)) else {
+            return add(spec, args).is_some();
+        };
+        let mut spans = Vec::new();
+        transaction.iter_from(2).all(|queued| {
+            decode_queued_command(queued, &mut spans).is_some_and(|(spec, db, args)| {
+                add(spec, args).is_some()
+                    || for_each_db_key_without_catalog(spec, db, args, &mut |_, _| {})
+                        == KeyScope::Named
+            })
+        })
+    }
+
+    /// Whether running it may add a script to `catalog`, which may evict others.
+    pub fn may_change(&self, catalog: &Catalog) -> bool {
+        self.sha
+            .is_some_and(|sha| catalog.script(sha.as_bytes()).is_none())
     }
 }
 
-/// A per-shard cache of which scripts are confined.
+/// One core's cache of which scripts are confined.
 #[derive(Default)]
 pub struct ConfinementCache {
-    analysis_results: HashMap<Sha, bool>,
-    last_result: Option<(Arc<Catalog>, ScriptIdentity, bool)>,
+    analysis_results: HashMap<(Sha, lua::Version), bool>,
+    last_result: Option<(Weak<Catalog>, ScriptUse, bool)>,
 }
 
 impl ConfinementCache {
-    /// Whether the script touches only the slot of its keys, given the settings and cached scripts in `catalog`. Every
-    /// shard gets the same result.
+    /// Whether the script is confined, given the settings and cached scripts in `catalog`. Every core gets the same
+    /// result.
     #[inline]
-    pub fn is_confined(&mut self, catalog: &Arc<Catalog>, name: &ScriptIdentity) -> bool {
-        if let Some((cached_catalog, last, is_confined)) = &self.last_result
-            && cached_catalog.differs_only_in_transactions(catalog)
-            && last == name
+    pub fn is_confined(&mut self, catalog: &Arc<Catalog>, script: &ScriptUse) -> bool {
+        if let Some((last_catalog, last, is_confined)) = &self.last_result
+            && last_catalog.as_ptr() == Arc::as_ptr(catalog)
+            && last == script
         {
             return *is_confined;
         }
-        let is_confined = self.compute_is_confined(catalog, name);
-        self.last_result = Some((catalog.clone(), *name, is_confined));
+        let is_confined = self.compute_is_confined(catalog, script);
+        self.last_result = Some((Arc::downgrade(catalog), *script, is_confined));
         is_confined
     }
 
-    fn compute_is_confined(&mut self, catalog: &Catalog, name: &ScriptIdentity) -> bool {
-        let is_enforced = catalog.undeclared_keys() != UndeclaredKeys::All;
-        let ScriptIdentity::Script(sha) = name else {
+    fn compute_is_confined(&mut self, catalog: &Catalog, script: &ScriptUse) -> bool {
+        let is_enforced = match catalog.undeclared_keys() {
+            // The messages of one connection's scripts must stay in order, so one shard runs all those scripts.
+            _ if script.reach.may_reach_subscribers => false,
+            UndeclaredKeys::All => false,
+            UndeclaredKeys::Slot => script.reach.is_on_one_shard,
+            UndeclaredKeys::None => true,
+        };
+        let Some(sha) = script.sha else {
             return is_enforced;
         };
         // An uncached script needs all shards, since running it adds it to every shard's catalog.
-        let Some(script) = catalog.script(sha.as_bytes()) else {
+        let Some(cached) = catalog.script(sha.as_bytes()) else {
             return false;
         };
         if self.analysis_results.len() >= SCRIPT_ANALYSES_CACHED_MAX {
             self.analysis_results.clear();
         }
-        let prove = || is_provably_confined(script.body, effective_script_limits(catalog).version);
-        is_enforced || *self.analysis_results.entry(*sha).or_insert_with(prove)
+        let version = effective_script_limits(catalog).version;
+        let result = self.analysis_results.entry((sha, version));
+        is_enforced || *result.or_insert_with(|| is_provably_confined(cached.body, version))
     }
 }
 

@@ -4,7 +4,7 @@
 //! on that entry and the replicated state. The script cache is replicated too, so `EVALSHA` finds a script on any node.
 //!
 //! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`UndeclaredKeys`]). All other
-//! shards therefore pause at its log position ([`key_scope`]), unless static analysis shows that it stays in one slot
+//! shards therefore pause at its log position ([`key_scope`]), unless static analysis shows that it keeps to its keys
 //! (`confinement.rs`). They also pause if `EVAL` carries a new script, which every shard must cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -71,11 +71,8 @@ pub fn declares_no_writes(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> boo
     }
 }
 
-/// Which undeclared keys a scripting command may touch.
+/// Which undeclared keys a built-in scripting command may touch.
 pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeyScope {
-    if let Some(scope) = custom::key_scope(spec, args) {
-        return scope;
-    }
     // `SCRIPT` and `FUNCTION` touch no keys.
     if matches!(spec.keys, Keys::None) {
         return KeyScope::Named;

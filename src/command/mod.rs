@@ -90,7 +90,7 @@ pub mod wait_parts;
 
 pub use access::Access;
 pub use blocking::BlockingSpec;
-pub use confinement::{ConfinementCache, ScriptIdentity};
+pub use confinement::{ConfinementCache, ScriptReach, ScriptUse};
 pub use context::{ChangeOrigin, Context, Dataset, Renames, Rng, ScriptMode, Visibility};
 pub use eval::{declares_no_writes, has_uncached_script, skip_scripts_in_entry};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};

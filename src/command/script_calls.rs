@@ -76,7 +76,7 @@ impl<'a> AllowedKeys<'a> {
         context: &Context<'_>,
         keys: &'a [&'a [u8]],
     ) -> AllowedKeys<'a> {
-        // A script that was proven to stay in one slot runs without the other shards' keyspaces.
+        // A script that was proven to keep to its keys runs without the other shards' keyspaces.
         let is_confined = !context.dataset.is_complete();
         if catalog.is_eventually_consistent(context.db) {
             return AllowedKeys::Named(context.db as u8, keys);

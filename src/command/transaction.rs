@@ -198,9 +198,9 @@ fn visit_keys(
         }
         return match spec.route {
             Route::ReadAll(_) | Route::WriteAll(_) => KeyScope::All,
-            _ if spec.group == Group::Scripting => catalog.map_or(KeyScope::All, |catalog| {
-                eval::key_scope(catalog, spec, args)
-            }),
+            _ if spec.group == Group::Scripting => custom::key_scope(spec, args)
+                .or_else(|| Some(eval::key_scope(catalog?, spec, args)))
+                .unwrap_or(KeyScope::All),
             _ => scope,
         };
     };

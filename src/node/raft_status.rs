@@ -32,8 +32,6 @@ pub struct RaftStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
     pub raft: RaftStatus,
-    /// The monotonic time at which this node was last known to be up to date, which bounds its staleness; 0 if unknown.
-    pub fresh_as_of_ms: u64,
     pub degraded: Degradation,
     /// On a follower: the leader's client address.
     pub leader_address: Option<Arc<str>>,
@@ -80,30 +78,21 @@ pub enum RaftRole {
     Down,
 }
 
-/// How an update changed a [`NodeStatus`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StatusChange {
-    Unchanged,
-    /// Only `fresh_as_of_ms` changed.
-    FreshnessOnly,
-    Changed,
-}
-
 impl NodeStatus {
     /// Whether there may be other nodes.
     pub fn has_peers(&self) -> bool {
         self.raft.role != RaftRole::Standalone
     }
 
-    /// Updates the status. On a follower, `address_of` looks up the leader's client address. Later updates repeat the
-    /// lookup until it succeeds, because the leader's id may be known before its membership entry.
+    /// Updates the status, and returns whether it changed. On a follower, `address_of` looks up the leader's client
+    /// address. Later updates repeat the lookup until it succeeds, because the leader's id may be known before its
+    /// membership entry.
     pub fn update(
         &mut self,
         raft_status: RaftStatus,
-        fresh_ms: u64,
         degradation: Degradation,
         address_of: impl FnOnce(u64) -> Option<Arc<str>>,
-    ) -> StatusChange {
+    ) -> bool {
         if raft_status != self.raft {
             self.leader_address = None;
         }
@@ -111,17 +100,12 @@ impl NodeStatus {
             RaftRole::Follower { leader } if self.leader_address.is_none() => address_of(leader),
             _ => None,
         };
-        let is_unchanged = (raft_status, degradation) == (self.raft, self.degraded);
-        let change = match is_unchanged && found.is_none() {
-            true if fresh_ms == self.fresh_as_of_ms => StatusChange::Unchanged,
-            true => StatusChange::FreshnessOnly,
-            false => StatusChange::Changed,
-        };
+        let has_changed =
+            (raft_status, degradation) != (self.raft, self.degraded) || found.is_some();
         self.raft = raft_status;
-        self.fresh_as_of_ms = fresh_ms;
         self.degraded = degradation;
         self.leader_address = found.or(self.leader_address.take());
-        change
+        has_changed
     }
 }
 
@@ -156,38 +140,22 @@ mod tests {
         let known = |node: u64| Some(Arc::from(format!("node-{node}:6379")));
         let never_called = |_| panic!("the address was looked up again");
         let first = in_term(1, 7);
-        let mut change = |fresh_ms, address_of| status.update(first, fresh_ms, healthy, address_of);
-        type AddressOf = fn(u64) -> Option<Arc<str>>;
-        for (fresh_ms, address_of, expected) in [
-            (10, unknown as AddressOf, StatusChange::Changed),
-            (10, unknown, StatusChange::Unchanged),
-            (20, unknown, StatusChange::FreshnessOnly),
-            (20, known, StatusChange::Changed),
-            (20, never_called, StatusChange::Unchanged),
-        ] {
-            assert_eq!(change(fresh_ms, address_of), expected);
-        }
+        assert!(status.update(first, healthy, unknown));
+        assert!(!status.update(first, healthy, unknown));
+        assert!(status.update(first, healthy, known));
+        assert!(!status.update(first, healthy, never_called));
         assert_eq!(status.leader_address.as_deref(), Some("node-7:6379"));
-        assert_eq!(
-            status.update(first, 20, missing, never_called),
-            StatusChange::Changed
-        );
+        assert!(status.update(first, missing, never_called));
         assert_eq!(status.leader_address.as_deref(), Some("node-7:6379"));
         let second = in_term(2, 8);
-        assert_eq!(
-            status.update(second, 20, missing, unknown),
-            StatusChange::Changed
-        );
+        assert!(status.update(second, missing, unknown));
         assert_eq!(status.leader_address, None);
         let lost = RaftStatus {
             term: 3,
             role: RaftRole::Leaderless,
         };
-        status.update(second, 20, missing, known);
-        assert_eq!(
-            status.update(lost, 20, missing, never_called),
-            StatusChange::Changed
-        );
+        status.update(second, missing, known);
+        assert!(status.update(lost, missing, never_called));
         assert_eq!(status.leader_address, None);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use crate::base::merge::{Batch, ShardMerger};
+use crate::base::merge::{Batch, RoutedIndexes, ShardMerger};
 use crate::data::keyspace::PropagationBuffer;
 use crate::net::resp::{Args, Decoder, encode_command};
 
@@ -57,6 +57,10 @@ impl ChangeMerger {
             db: None,
             has_started: false,
         }
+    }
+
+    pub fn routed_indexes(&self) -> RoutedIndexes {
+        self.merge.routed_indexes()
     }
 
     /// Discards the buffered changes and pending checkpoints, but keeps each shard's progress.

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::config::{Config, OutputLimit};
+use crate::base::merge::RoutedIndexes;
 use crate::data::rdb::TargetServer;
 
 use losses::LossCounter;
@@ -79,6 +80,10 @@ impl ReplicationStreams {
             streams: RefCell::default(),
             limits: Cell::default(),
         }
+    }
+
+    pub fn routed_indexes(&self) -> RoutedIndexes {
+        self.merger.borrow().routed_indexes()
     }
 
     /// Attaches a replica, and returns whether a partial resync is possible. If not, it needs a checkpoint that starts

@@ -87,8 +87,10 @@ pub struct AllocatorHooks {
     /// Makes the allocator reclaim the calling thread's unused pages. With `true`, also returns all free memory to the
     /// OS, which can be slow.
     pub collect: fn(bool),
-    /// Whether an allocation of the calling thread is in a sparsely used allocator page.
-    pub is_sparse: fn(*const u8) -> bool,
+    /// Returns the free parts of the pages that the calling thread is filling to the OS. Takes about a millisecond.
+    pub trim: fn(),
+    /// Whether an allocation of the calling thread is in an allocator page that is at most this many percent used.
+    pub is_sparse: fn(*const u8, usize) -> bool,
 }
 
 static HOOKS: OnceLock<AllocatorHooks> = OnceLock::new();
@@ -102,10 +104,7 @@ const HUGE_PAGES_WASTE_DIVISOR: u64 = 16;
 
 static ARE_HUGE_PAGES_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Resident memory may exceed the limit by this fraction of it, or by this many bytes, before free memory is returned at
-/// once. Within that, a full cache reuses its pages without faults.
-const PURGE_SLACK_DIVISOR: u64 = 16;
-const PURGE_SLACK_BYTES_MIN: u64 = 8 << 20;
+static IS_PURGING: AtomicBool = AtomicBool::new(false);
 
 /// The amount of memory that must have been freed before calling [`AllocatorHooks::collect`] is worthwhile.
 const FREED_BYTES_MIN: u64 = 1 << 20;
@@ -142,17 +141,17 @@ pub fn run_periodic_maintenance() {
     }
 }
 
-/// Has free memory returned to the OS without the allocator's delay of a second, if it raises the resident memory well
-/// above `limit_bytes`; 0 means no limit. One core calls it about ten times a second.
-pub fn purge_if_over(limit_bytes: u64) {
-    let Some(hooks) = HOOKS.get().filter(|_| limit_bytes > 0) else {
-        return;
-    };
-    let (used, wasted) = (allocated_bytes().unwrap_or(0), wasted_bytes());
-    let slack = (limit_bytes / PURGE_SLACK_DIVISOR).max(PURGE_SLACK_BYTES_MIN);
-    if wasted > slack && used + wasted > limit_bytes.saturating_add(slack) {
+/// Has a background thread return free memory to the OS, without the allocator's delay of a second.
+pub(super) fn start_purge() {
+    if let Some(hooks) = HOOKS.get()
+        && !IS_PURGING.swap(true, Relaxed)
+    {
         discard(PurgeOnDrop(hooks.collect));
     }
+}
+
+pub(super) fn is_purging() -> bool {
+    IS_PURGING.load(Relaxed)
 }
 
 /// Lets the kernel make new huge pages only if that `is_allowed`, usage is high, and little memory is wasted. One core
@@ -171,14 +170,24 @@ pub fn adjust_huge_pages(is_allowed: bool) {
 pub fn release_unused_memory() {
     if let Some(hooks) = HOOKS.get() {
         (hooks.collect)(true);
+        (hooks.trim)();
     }
 }
 
-/// Whether an allocation should be moved, because it keeps a sparsely used allocator page from being released. O(1),
-/// with a cache miss or two.
+/// See [`AllocatorHooks::trim`].
+pub fn trim_current_pages() {
+    if let Some(hooks) = HOOKS.get() {
+        (hooks.trim)();
+    }
+}
+
+/// Whether an allocation should be moved, because it keeps an allocator page from being released that is at most
+/// `percent` used. O(1), with a cache miss or two.
 #[inline]
-pub fn is_in_sparse_page(pointer: *const u8) -> bool {
-    HOOKS.get().is_some_and(|hooks| (hooks.is_sparse)(pointer))
+pub fn is_in_sparse_page(pointer: *const u8, percent: usize) -> bool {
+    HOOKS
+        .get()
+        .is_some_and(|hooks| (hooks.is_sparse)(pointer, percent))
 }
 
 /// Returns free memory to the OS when dropped, so that passing it to [`discard`] does that on a background thread.
@@ -187,6 +196,7 @@ struct PurgeOnDrop(fn(bool));
 impl Drop for PurgeOnDrop {
     fn drop(&mut self) {
         (self.0)(true);
+        IS_PURGING.store(false, Relaxed);
     }
 }
 

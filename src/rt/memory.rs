@@ -120,7 +120,7 @@ pub fn peak_used_bytes() -> u64 {
 /// second.
 pub fn sample_usage(cores: usize) {
     PEAK_BYTES.fetch_max(used_bytes(), Ordering::Relaxed);
-    let wasted = wasted_bytes().saturating_sub(cores as u64 * CORE_RESIDENT_BYTES);
+    let wasted = reclaimable_bytes(cores);
     let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
     let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)
@@ -129,6 +129,11 @@ pub fn sample_usage(cores: usize) {
         FRAGMENTED_BYTES.store(lowest, Ordering::Relaxed);
         LOWEST_FRAGMENTED_BYTES.store(u64::MAX, Ordering::Relaxed);
     }
+}
+
+/// [`wasted_bytes`] without what `cores` cores always need.
+pub(super) fn reclaimable_bytes(cores: usize) -> u64 {
+    wasted_bytes().saturating_sub(cores as u64 * CORE_RESIDENT_BYTES)
 }
 
 /// The anonymous memory that is resident but not allocated, as of now.

@@ -86,14 +86,25 @@ impl<M> Mesh<M> {
     /// # Panics
     /// When `to` is this core.
     pub fn send(&mut self, to: usize, message: M) {
+        self.send_without_waking(to, message);
+        self.wake(to);
+    }
+
+    /// Has [`Mesh::flush`] wake core `to`.
+    #[inline]
+    pub fn wake(&mut self, to: usize) {
+        if !std::mem::replace(&mut self.links[to].is_to_wake, true) {
+            self.to_wake.push(to);
+        }
+    }
+
+    /// Like [`Mesh::send`], but a sleeping receiver gets the message only when something else wakes it.
+    pub fn send_without_waking(&mut self, to: usize, message: M) {
         assert!(to != self.core, "a core does not send to itself");
         self.sent_count += 1;
         let backlog_max = self.backlog_max();
         let (queue, link) = (&self.inboxes[to].queue, &mut self.links[to]);
         queue.push((self.core, message));
-        if !std::mem::replace(&mut link.is_to_wake, true) {
-            self.to_wake.push(to);
-        }
         link.messages_since_length_check += 1;
         if link.messages_since_length_check == MESSAGES_PER_LENGTH_CHECK {
             link.messages_since_length_check = 0;

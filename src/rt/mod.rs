@@ -47,6 +47,7 @@ pub mod mesh;
 pub mod net;
 #[cfg(not(feature = "sim"))]
 pub mod park;
+pub mod per_core;
 pub mod preempt;
 pub mod ring;
 mod rlimits;
@@ -65,6 +66,7 @@ pub mod test_rng;
 mod threads;
 pub mod timer;
 pub mod topology;
+pub mod waste;
 
 pub use allocator::{AllocatorHooks, CountingAllocator};
 pub use backend::{Backend, Runtime};

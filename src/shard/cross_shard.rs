@@ -9,17 +9,24 @@ use crate::data::keyspace::{Keyspace, LoanKey};
 use super::execute::{Command, Host};
 use super::gathered::can_run_on_any_shard;
 use super::loan::{Loan, LoanId, ShardMessage};
+use super::plan::WorkKind;
 use super::worker::{Shard, StepOutcome};
 
 impl Shard {
     /// Runs this shard's next step of a command whose keys span shards or are known only when it is applied.
-    /// `coordinator` defaults to the first key's shard.
     pub(super) fn step_cross_shard(
         &mut self,
         command: &Command<'_>,
-        coordinator: Option<usize>,
+        work: WorkKind,
         host: &mut impl Host,
     ) -> StepOutcome {
+        let spec = spec_at_version(command.spec, self.catalog.version());
+        let is_transfer = matches!(work, WorkKind::Transfer);
+        let runs_on_any_shard = is_transfer || can_run_on_any_shard(command.spec);
+        let runs_on_each_shard = matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_));
+        if self.gathered_keyspaces.is_some() && runs_on_any_shard && !runs_on_each_shard {
+            return self.run_on_all_keyspaces(command, work, host);
+        }
         let mut spans = Vec::new();
         let Some(args) = mutation::parse_args(command.bytes, command.header, &mut spans) else {
             self.fatal_error = Some(
@@ -27,14 +34,10 @@ impl Shard {
             );
             return StepOutcome::Stalled;
         };
-        let spec = spec_at_version(command.spec, self.catalog.version());
         if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
             self.return_keyspaces(None, host);
             let command = Command { spec, ..*command };
             return self.step_all_shard_command(&command, args, combine, host);
-        }
-        if self.gathered_keyspaces.is_some() && can_run_on_any_shard(command.spec) {
-            return self.run_on_all_keyspaces(command, host);
         }
         let (mut involved, mut first) = (ShardSet::default(), None);
         let (mut local_keys, mut keys): (Vec<LoanKey>, u64) = (Vec::new(), 0);
@@ -49,13 +52,18 @@ impl Shard {
             }
         });
         host.charge_work_ns(keys * CROSS_SHARD_KEY_NS);
-        let mut coordinator = coordinator.or(first).unwrap_or(0);
+        let (scope, mut coordinator) = match work {
+            // Any scripts in the command are confined.
+            WorkKind::Loan { coordinator } => (KeyScope::Named, usize::from(coordinator)),
+            WorkKind::Scripts { .. } | WorkKind::Transfer => (KeyScope::All, 0),
+            _ => (scope, first.unwrap_or(0)),
+        };
         involved.insert(coordinator);
         // Keys that are known only at run time cannot be lent individually.
         let all = scope == KeyScope::All || (scope == KeyScope::Slot && involved.len() > 1);
         if all {
             involved = ShardSet::all(self.shards);
-            if can_run_on_any_shard(command.spec) {
+            if runs_on_any_shard {
                 coordinator = 0;
             }
         }
@@ -74,16 +82,13 @@ impl Shard {
         }
         if self.id == coordinator {
             return match all {
-                true => self.run_on_all_keyspaces(command, host),
+                true => self.run_on_all_keyspaces(command, work, host),
                 false => self.run_as_coordinator(command, involved.len() - 1, host),
             };
         }
-        let loan = if all {
-            self.suspended_by = Some(command.id);
-            let empty = Keyspace::new(0);
-            Loan::Keyspace(Box::new(std::mem::replace(&mut self.keyspace, empty)))
-        } else {
-            Loan::Slots(self.keyspace.lend(local_keys, coordinator))
+        let loan = match all {
+            true => self.lend_keyspace(command.id),
+            false => Loan::Slots(self.keyspace.lend(local_keys, coordinator)),
         };
         host.send(
             coordinator,
@@ -95,6 +100,17 @@ impl Shard {
             },
         );
         StepOutcome::Done
+    }
+
+    /// Gives up the keyspace for command `id`, and suspends this shard.
+    fn lend_keyspace(&mut self, id: LoanId) -> Loan {
+        self.suspended_by = Some(id);
+        if let Some(parking) = &self.parking {
+            let may_park = !self.waiting.has_waiters() && self.snapshot.is_none();
+            parking.on_lend(self.id, id.0, may_park);
+        }
+        let empty = Keyspace::new(0);
+        Loan::Keyspace(Box::new(std::mem::replace(&mut self.keyspace, empty)))
     }
 
     /// Runs a cross-shard command once all its loans have arrived, then returns them.
@@ -123,7 +139,6 @@ impl Shard {
             host.send(
                 from,
                 ShardMessage::Return {
-                    id: command.id,
                     through: command.id,
                     loan: Loan::Slots(self.keyspace.detach_loan(loan)),
                     update: update.clone(),
@@ -133,16 +148,17 @@ impl Shard {
         StepOutcome::Done
     }
 
-    /// Takes back the slots, or the keyspace, that this shard lent for command `id`. If it lent its keyspace, the
+    /// Takes back the slots, or the keyspace, that this shard has lent. If it lent its keyspace, the
     /// coordinator has already run all commands up to `through` on it.
-    pub(super) fn restore_lent_data(&mut self, id: LoanId, through: LoanId, loan: Loan) {
+    pub(super) fn restore_lent_data(&mut self, through: LoanId, loan: Loan) {
         match loan {
             Loan::Slots(loan) => self.keyspace.take_back(loan),
             Loan::Keyspace(keyspace) => {
                 self.keyspace = *keyspace;
                 self.skip_commands_through = Some(through);
-                if self.suspended_by == Some(id) {
-                    self.suspended_by = None;
+                self.suspended_by = None;
+                if let Some(parking) = &self.parking {
+                    parking.on_return(self.id);
                 }
             }
         }

@@ -16,6 +16,7 @@ use crate::net::resp::{Args, Failure, Protocol};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
 use super::plan::{Plan, PlanOptions};
+use super::planner::IsConfined;
 
 /// A unit of work for the shards: one committed log entry, or only reads that run between two entries.
 pub struct Delivery {
@@ -49,7 +50,7 @@ pub struct DeliveredBatch {
     pub commands: Range<usize>,
     /// The batch's node-local information. Set only on the node that proposed the batch.
     pub local: Option<Arc<BatchOrigin>>,
-    /// The assignment of the commands to shards, built lazily. Used only if `local` has no plan.
+    /// The assignment of the commands to shards, if `local` has no plan, or one that the router has rejected.
     plan: OnceLock<Box<Plan>>,
 }
 
@@ -62,16 +63,22 @@ impl DeliveredBatch {
         }
     }
 
-    /// The batch's plan, built on first use unless the core that submitted the batch has built it. `payload` is the
-    /// payload of the delivery.
     #[inline]
-    pub(super) fn plan(&self, payload: &[u8], routing: PlanOptions) -> &Plan {
-        let local = self.local.as_deref();
-        let make = || Box::new(Plan::new(&payload[self.commands.clone()], local, routing));
-        match local.and_then(|local| local.plan.as_deref()) {
-            Some(plan) => plan,
-            None => self.plan.get_or_init(make),
-        }
+    pub(super) fn existing_plan(&self) -> Option<&Plan> {
+        let replacement = self.plan.get().map(|plan| &**plan);
+        replacement.or_else(|| self.local.as_ref()?.plan.as_deref())
+    }
+
+    /// Builds a plan in place of that of the core that submitted the batch. `payload` is the payload of the delivery.
+    pub(super) fn build_plan(
+        &self,
+        payload: &[u8],
+        routing: PlanOptions,
+        is_confined: IsConfined<'_>,
+    ) -> &Plan {
+        let (commands, local) = (&payload[self.commands.clone()], self.local.as_deref());
+        self.plan
+            .get_or_init(|| Box::new(Plan::new(commands, local, routing, is_confined)))
     }
 }
 

@@ -63,6 +63,9 @@ pub trait Host: Listener {
     /// Sends a message to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 
+    /// Called before another shard can get keys other than by [`Host::send`].
+    fn before_keys_move(&mut self) {}
+
     /// Receives the digest (checksum) of this shard's keys in the scan range `slice`, as of log `index`. Computing it
     /// took `us` microseconds.
     fn report_digest(&mut self, index: u64, slice: ScanOrderRange, digest: Digest, us: u64);

@@ -40,7 +40,6 @@ pub enum ShardMessage {
     /// Coordinator to participant: returns the loan, with an update for the queues of blocked clients. If the loan is
     /// an entire keyspace, the coordinator has run all commands up to `through` on it, and the participant skips them.
     Return {
-        id: LoanId,
         through: LoanId,
         loan: Loan,
         update: Option<Arc<WaitUpdate>>,

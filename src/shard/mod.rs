@@ -9,11 +9,12 @@
 //! - **On lent slots** (`cross_shard.rs`), if the keys depend on each other. When the other shards reach the command,
 //!   they hand the slots of those keys to one shard, the coordinator, and get them back afterwards. That is a *loan*.
 //! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. The other shards lend their entire
-//!   keyspaces, which moves only a pointer, and serve nothing meanwhile. Consecutive scripts share one such loan.
+//!   keyspaces, which moves only a pointer, and serve nothing meanwhile. Consecutive scripts share one such loan, and so
+//!   do many consecutive commands such as `SMOVE`. Idle shards sleep through them (`parking.rs`).
 //!
 //! Invariants
 //! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the
-//!   command. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
+//!   command, or has nothing to do before it. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
 //! - While a slot is lent, only its borrower runs commands on it; all others, and reads, wait. A read that bypasses the
 //!   log also waits for the writes that other shards may have overtaken (`router.rs`). So a cross-shard command is atomic
 //!   for every reader, and writes become visible in log order.
@@ -37,6 +38,7 @@
 mod all_shards;
 mod blocking;
 mod catalog;
+mod catalog_tracker;
 pub mod connection_order;
 mod cross_shard;
 mod delivery;
@@ -46,7 +48,9 @@ mod gathered;
 mod install;
 mod loan;
 mod ownership;
+mod parking;
 mod plan;
+mod planner;
 mod reads;
 mod recording_host;
 mod router;
@@ -74,7 +78,8 @@ pub use install::InstallStep;
 pub use loan::{Loan, LoanId, ShardMessage};
 pub use ownership::{ForwardedCommand, RemoteWait};
 pub use plan::{Plan, PlanOptions};
-pub use router::{Fences, Router};
+pub use planner::IsConfined;
+pub use router::{Recipients, Router, RouterLinks};
 pub use snapshot::SnapshotStep;
 pub use waiting::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, WaiterRetry};
 pub use worker::Shard;

@@ -10,7 +10,6 @@ use crate::net::resp::Args;
 use super::delivery::Caller;
 use super::execute::{Command, Host};
 use super::ownership::{Decline, placement_of};
-use super::router::Fences;
 use super::worker::Shard;
 
 /// A direct read that waits for a fence or a lent slot.
@@ -22,11 +21,6 @@ pub(super) struct DeferredRead {
 }
 
 impl Shard {
-    /// Sets the fences that this shard checks. They are shared with the node's router, which advances them.
-    pub fn set_fences(&mut self, fences: Fences) {
-        self.fences = fences;
-    }
-
     /// Whether a new read must wait for a delivery, or queue behind earlier reads that are still waiting for one.
     #[inline]
     pub fn must_wait_for_fence(&self) -> bool {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::key_version::Version;
 use crate::base::slot::slots_of;
-use crate::data::keyspace::SnapshotProgress;
+use crate::data::keyspace::{SnapshotLimits, SnapshotProgress};
 use crate::data::value::chunk::{self, InheritedRange};
 use crate::storage::checkpoint::{ChunkSink, PutError};
 
@@ -24,8 +24,12 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(8);
 /// The slice size while catching up.
 const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
 
+const PRE_IMAGE_FLUSH_BYTES_MAX: usize = 256 << 10;
+
 /// Pre-images of this size are passed on at once. Smaller ones wait for the next slice.
-const PRE_IMAGE_FLUSH_BYTES: usize = 256 << 10;
+fn flush_bytes(limits: SnapshotLimits) -> usize {
+    PRE_IMAGE_FLUSH_BYTES_MAX.min(limits.pre_image_bytes / 4)
+}
 
 /// A snapshot that is being written.
 pub struct RunningSnapshot {
@@ -50,6 +54,11 @@ pub enum SnapshotStep {
 }
 
 impl Shard {
+    /// Applies the effective `maxmemory`.
+    pub fn set_memory_limit(&mut self, limit_bytes: u64) {
+        self.snapshot_limits = SnapshotLimits::new(limit_bytes, self.shards);
+    }
+
     /// Starts a snapshot of the current state, if `delivery` requests one and none is running. Returns false, and
     /// starts nothing, while another shard has borrowed some of this shard's keys, because the snapshot must include
     /// them.
@@ -108,7 +117,12 @@ impl Shard {
 
     /// Whether applying further log entries must wait until the snapshot has written out the old data that it holds.
     pub(super) fn is_snapshot_lagging(&self) -> bool {
-        self.snapshot.is_some() && self.keyspace.is_snapshot_lagging()
+        self.snapshot.is_some() && self.keyspace.is_snapshot_lagging(self.snapshot_limits)
+    }
+
+    /// Whether deliveries are queued that must wait for the snapshot.
+    pub fn waits_for_snapshot(&self) -> bool {
+        !self.deliveries.is_empty() && self.is_snapshot_lagging()
     }
 
     /// Whether a snapshot is being written, or its result has not been collected yet.
@@ -126,8 +140,8 @@ impl Shard {
             .snapshot
             .as_ref()
             .filter(|_| self.suspended_by.is_none())?;
-        let is_urgent = self.keyspace.pre_image_bytes() >= PRE_IMAGE_FLUSH_BYTES
-            || self.keyspace.is_snapshot_lagging();
+        let is_urgent = self.keyspace.pre_image_bytes() >= flush_bytes(self.snapshot_limits)
+            || self.keyspace.is_snapshot_lagging(self.snapshot_limits);
         Some(match is_urgent {
             true => Duration::ZERO,
             false => snapshot
@@ -174,8 +188,9 @@ impl Shard {
         };
         let started = Instant::now();
         let pre_image_bytes = self.keyspace.pre_image_bytes();
-        let is_due = started >= snapshot.next_slice_at || self.keyspace.is_snapshot_lagging();
-        if !is_due && pre_image_bytes < PRE_IMAGE_FLUSH_BYTES {
+        let is_due = started >= snapshot.next_slice_at
+            || self.keyspace.is_snapshot_lagging(self.snapshot_limits);
+        if !is_due && pre_image_bytes < flush_bytes(self.snapshot_limits) {
             return SnapshotStep::Idle;
         }
         let chunk = match snapshot.pending_chunk.take() {

@@ -13,7 +13,7 @@ use foldhash::HashMap;
 
 use crate::base::clock;
 use crate::base::config::EvictionOrder;
-use crate::base::slot::slot_of;
+use crate::base::slot::{ShardSet, slot_of};
 use crate::catalog::{Catalog, ServedSlots};
 use crate::command::{
     ConfinementCache, Context, Dataset, KeyScope, Renames, Rng, Spec, Visibility, by_id, custom,
@@ -21,15 +21,17 @@ use crate::command::{
 };
 use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionPace, CompactionProgress, EvictionPool, Keyspace,
-    PREFETCH_BATCH_LEN, PropagationBuffer, UnconfirmedPops, VictimSearch, Victims,
+    PREFETCH_BATCH_LEN, PropagationBuffer, SnapshotLimits, UnconfirmedPops, VictimSearch, Victims,
 };
 use crate::net::resp::Span;
 use crate::rt::allocator;
 
+use super::catalog_tracker::AppliedCatalog;
 use super::delivery::{BatchOrigin, Caller, Delivery};
 use super::execute::{Command, Host};
 use super::gathered::GatheredKeyspaces;
 use super::loan::{Loan, LoanId, PartialReply, ShardMessage};
+use super::parking::Parking;
 use super::reads::DeferredRead;
 use super::router::Fences;
 use super::snapshot::RunningSnapshot;
@@ -67,6 +69,10 @@ pub struct Shard {
     /// Set while this shard has borrowed the keyspaces of all other shards, for consecutive commands that may touch any
     /// key.
     pub(super) gathered_keyspaces: Option<GatheredKeyspaces>,
+    /// `None` unless a router is connected.
+    pub(super) parking: Option<Parking>,
+    /// On shard 0: the shards whose keyspaces it has parked since it last borrowed them.
+    pub(super) parked_shards: ShardSet,
     /// This shard skips the commands up to and including this id: they already ran on the shard that borrowed its
     /// keyspace.
     pub(super) skip_commands_through: Option<LoanId>,
@@ -79,8 +85,10 @@ pub struct Shard {
     /// batch's results move to `complete_results` once all have arrived.
     pub(super) pending_results: HashMap<(u64, usize), Vec<SubrequestResults>>,
     pub(super) complete_results: VecDeque<Vec<SubrequestResults>>,
-    /// Caches which scripts access only the slot of their declared keys, and so can run on a single shard.
+    /// Caches which scripts need only the shards of their declared keys.
     pub(super) confinement_cache: ConfinementCache,
+    /// On shard 0 of several: where it reports its catalog to the router.
+    pub(super) applied_catalog: Option<AppliedCatalog>,
     /// Reads that bypass the log and wait for a lent slot.
     pub(super) held_reads: VecDeque<DeferredRead>,
     /// Reads that bypass the log and wait for a delivery, each with the id of the delivery that must finish first (the
@@ -99,6 +107,7 @@ pub struct Shard {
     pub(super) key_drop_progress: KeyDropProgress,
     /// The copy-on-write snapshot that is being written to a checkpoint, if any.
     pub(super) snapshot: Option<RunningSnapshot>,
+    pub(super) snapshot_limits: SnapshotLimits,
     /// The result of a snapshot that ended in [`Shard::catch_up_snapshot`], kept until the event loop collects it.
     pub(super) snapshot_result: Option<Result<(), String>>,
     /// A snapshot is being installed: the old keyspace is dropped, and the new one is incomplete.
@@ -128,6 +137,8 @@ pub(super) struct DeliveryCursor {
     /// The index of the current command in the batch or, with several shards, in this shard's *worklist*: the batch's
     /// commands that involve this shard.
     pub(super) item_index: usize,
+    /// With several shards: the index of the next of the batch's items that are common to all shards.
+    pub(super) common_index: usize,
     /// The index of the first worklist item whose keys are not prefetched yet.
     pub(super) prefetch_end_index: usize,
     /// With one shard: the byte offsets of the next command in the batch's encoded writes, and in its encoded reads.
@@ -169,12 +180,15 @@ impl Shard {
             suspended_by: None,
             loans: HashMap::default(),
             gathered_keyspaces: None,
+            parking: None,
+            parked_shards: ShardSet::default(),
             skip_commands_through: None,
             partial_replies: HashMap::default(),
             subrequest_outputs: SubrequestOutputs::default(),
             pending_results: HashMap::default(),
             complete_results: VecDeque::new(),
             confinement_cache: ConfinementCache::default(),
+            applied_catalog: None,
             held_reads: VecDeque::new(),
             fenced_reads: VecDeque::new(),
             fences: Fences::new(shards),
@@ -184,6 +198,7 @@ impl Shard {
             compaction: CompactionProgress::default(),
             key_drop_progress: KeyDropProgress::default(),
             snapshot: None,
+            snapshot_limits: SnapshotLimits::new(0, shards),
             snapshot_result: None,
             is_installing_snapshot: false,
             is_interrupted: false,
@@ -265,12 +280,21 @@ impl Shard {
     /// is spent.
     pub fn run(&mut self, host: &mut impl Host) {
         self.is_interrupted = false;
+        self.run_deliveries(host);
+        self.return_keyspaces(None, host);
+    }
+
+    #[inline]
+    fn run_deliveries(&mut self, host: &mut impl Host) {
         while let Some(delivery) = self.deliveries.front().cloned() {
             if self.suspended_by.is_some()
                 || self.fatal_error.is_some()
                 || self.is_snapshot_lagging()
             {
                 return;
+            }
+            if delivery.snapshot_sink.is_some() || delivery.snapshot_to_install.is_some() {
+                self.return_keyspaces(None, host);
             }
             if delivery.snapshot_sink.is_some() && !self.start_snapshot(&delivery) {
                 return;
@@ -282,14 +306,17 @@ impl Shard {
             host.set_delivery(Some(&delivery));
             let has_run = self.run_delivery(&delivery, host);
             host.set_delivery(None);
-            self.return_keyspaces(None, host);
             if !has_run {
                 return;
             }
-            if let Some(request) = delivery.digest
-                && !self.report_digest(delivery.index, request, host)
-            {
-                return;
+            if let Some(request) = delivery.digest {
+                self.return_keyspaces(None, host);
+                if !self.report_digest(delivery.index, request, host) {
+                    return;
+                }
+            }
+            if let Some(gathered) = &mut self.gathered_keyspaces {
+                gathered.on_delivery_end(delivery.id, self.cursor.ordinal);
             }
             self.end_delivery();
             self.run_fenced_reads(host);
@@ -303,6 +330,9 @@ impl Shard {
             self.finished_delivery_id = delivery.id;
             if !delivery.payload.is_empty() {
                 self.applied_ms = delivery.now_ms;
+            }
+            if let Some(applied_catalog) = &self.applied_catalog {
+                applied_catalog.report(delivery.id, &self.catalog);
             }
         }
         self.cursor = DeliveryCursor::default();
@@ -356,21 +386,21 @@ impl Shard {
         )
     }
 
-    /// Defragments memory by moving keys out of sparsely used allocator pages, for one slice.
-    pub fn compact(&mut self, pace: CompactionPace) {
+    /// Defragments memory by moving keys out of allocator pages that are at most `sparse_percent` used, for one slice.
+    /// Returns whether more slices are wanted at once.
+    pub fn compact(&mut self, pace: CompactionPace, sparse_percent: usize) -> bool {
         // Skip this while the keys of other Raft groups are being deleted: that would free the keys just relocated, and
         // fragment memory again.
-        if !self.is_keyspace_lent()
-            && !self.is_installing_snapshot
-            && !self.catalog.may_drop_unowned_keys()
+        if self.is_keyspace_lent()
+            || self.is_installing_snapshot
+            || self.catalog.may_drop_unowned_keys()
         {
-            self.keyspace.compact(
-                &mut self.compaction,
-                pace,
-                Instant::now,
-                allocator::is_in_sparse_page,
-            );
+            return false;
         }
+        let is_sparse = |address| allocator::is_in_sparse_page(address, sparse_percent);
+        self.keyspace
+            .compact(&mut self.compaction, pace, Instant::now, is_sparse);
+        !self.compaction.is_paused()
     }
 
     pub fn compaction(&mut self) -> &mut CompactionProgress {
@@ -425,12 +455,11 @@ impl Shard {
                 self.loans.entry(id).or_default().push(lent);
             }
             ShardMessage::Return {
-                id,
                 through,
                 loan,
                 update,
             } => {
-                self.restore_lent_data(id, through, loan);
+                self.restore_lent_data(through, loan);
                 self.waiting.receive_update(update);
             }
             ShardMessage::SubrequestResults(results) => self.collect_subrequest_results(*results),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::base::layout::Layout;
 use crate::base::slot::{Placement, shard_of};
-use crate::command::{MultiShardKind, mutation};
+use crate::command::{MultiShardKind, ScriptUse, mutation};
 use crate::data::keyspace::PREFETCH_BATCH_LEN;
 
 use super::delivery::{Caller, DeliveredBatch, Delivery};
@@ -39,10 +39,10 @@ impl Shard {
     /// here.
     #[inline]
     pub(super) fn plan_of<'d>(&self, delivery: &Delivery, batch: &'d DeliveredBatch) -> &'d Plan {
-        batch.plan(
-            &delivery.payload,
-            PlanOptions::without_change_order(Layout::new(self.shards, false)),
-        )
+        batch.existing_plan().unwrap_or_else(|| {
+            let routing = PlanOptions::without_change_order(Layout::new(self.shards, false));
+            batch.build_plan(&delivery.payload, routing, &mut |_| false)
+        })
     }
 
     /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next event-loop iteration.
@@ -50,8 +50,20 @@ impl Shard {
         while let Some(batch) = delivery.batches.get(self.cursor.batch_index) {
             let plan = self.plan_of(delivery, batch);
             let worklist = plan.worklist(self.id);
-            while let Some(item) = worklist.get(self.cursor.item_index) {
-                if self.cursor.item_index >= self.cursor.prefetch_end_index {
+            // Later in the batch, a loan may have brought this shard the catalog of a later position.
+            let is_at_start = (self.cursor.item_index, self.cursor.common_index) == (0, 0);
+            if plan.assumes_confinement && is_at_start && !worklist.is_empty() {
+                let are_confined = self.are_confined(&plan.scripts);
+                assert!(are_confined, "a script lacks the shards that it needs");
+            }
+            self.skip_commands_run_by_borrower(delivery.id, plan);
+            loop {
+                let own = worklist.get(self.cursor.item_index);
+                let common = plan.common_items.get(self.cursor.common_index);
+                let common =
+                    common.filter(|common| own.is_none_or(|own| common.ordinal < own.ordinal));
+                let Some(item) = common.or(own) else { break };
+                if common.is_none() && self.cursor.item_index >= self.cursor.prefetch_end_index {
                     self.cursor.prefetch_end_index =
                         self.cursor.item_index + self.prefetch_worklist(delivery, batch, plan);
                 }
@@ -59,7 +71,10 @@ impl Shard {
                 {
                     return false;
                 }
-                self.cursor.item_index += 1;
+                match common {
+                    Some(_) => self.cursor.common_index += 1,
+                    None => self.cursor.item_index += 1,
+                }
                 self.cursor.has_run_locally = false;
                 if self.suspended_by.is_some() {
                     return false;
@@ -81,6 +96,22 @@ impl Shard {
             };
         }
         true
+    }
+
+    /// Passes the current batch's commands that the borrower of this shard's keyspace has run. All are common items.
+    #[inline]
+    fn skip_commands_run_by_borrower(&mut self, delivery_id: u64, plan: &Plan) {
+        let id = |item: &WorkItem| Some((delivery_id, self.cursor.ordinal + item.ordinal));
+        let rest = &plan.common_items[self.cursor.common_index..];
+        self.cursor.common_index +=
+            rest.partition_point(|item| id(item) <= self.skip_commands_through);
+    }
+
+    #[inline]
+    fn are_confined(&mut self, scripts: &[ScriptUse]) -> bool {
+        let cache = &mut self.confinement_cache;
+        let mut scripts = scripts.iter();
+        scripts.all(|script| cache.is_confined(&self.catalog, script))
     }
 
     /// Prefetches the keys of the next worklist items. Returns the number of items that it has looked at.
@@ -142,37 +173,30 @@ impl Shard {
         host: &mut impl Host,
     ) -> StepOutcome {
         let id = (delivery.id, self.cursor.ordinal + item.ordinal);
-        if Some(id) <= self.skip_commands_through {
-            return StepOutcome::Done;
-        }
-        let is_confined = match item.work {
-            // If this shard has already borrowed all keyspaces for the previous command, the script runs on them too.
-            WorkKind::Script { .. } if self.can_reuse_gathered_keyspaces(id) => false,
-            WorkKind::Script { name, .. } => self
-                .confinement_cache
-                .is_confined(&self.catalog, plan.script(name)),
-            _ => false,
-        };
-        let may_need_all = matches!(
-            item.work,
-            WorkKind::Script { .. } | WorkKind::DecidedAtApply
-        ) && !is_confined;
-        if self.gathered_keyspaces.is_some()
-            && !(may_need_all && self.can_reuse_gathered_keyspaces(id))
-        {
+        let gathered = self.gathered_keyspaces.as_ref();
+        if gathered.is_some_and(|gathered| !gathered.can_run(id, item.work)) {
             self.return_keyspaces(None, host);
         }
+        let script_home = match item.work {
+            WorkKind::Scripts { start, end, home } => {
+                home.filter(|_| self.are_confined(&plan.scripts[start as usize..end as usize]))
+            }
+            _ => None,
+        };
         // The one shard that sends the error or redirect if the command is rejected.
         let replier = match item.work {
             WorkKind::SingleShard => self.id,
-            WorkKind::Script { home, .. } if is_confined => usize::from(home),
             WorkKind::Subrequest { command_index, .. } => {
                 usize::from(plan.owners(&plan.multi_shard_commands[command_index as usize])[0])
             }
             WorkKind::Loan { coordinator } => usize::from(coordinator),
-            WorkKind::Script { .. } | WorkKind::DecidedAtApply => 0,
+            WorkKind::Scripts { .. } | WorkKind::Transfer | WorkKind::DecidedAtApply => {
+                script_home.map_or(0, usize::from)
+            }
         };
-        if is_confined && replier != self.id {
+        // If this shard still holds all keyspaces, even a confined script runs on them.
+        let runs_at_home = script_home.is_some() && self.gathered_keyspaces.is_none();
+        if runs_at_home && replier != self.id {
             return StepOutcome::Done;
         }
         let (caller, bytes) = locate_command(delivery, batch, item.ordinal, item.offset);
@@ -201,8 +225,14 @@ impl Shard {
             return StepOutcome::Done;
         }
         match item.work {
-            _ if may_need_all => return self.step_cross_shard(&command, None, host),
-            WorkKind::Loan { .. } => return self.step_cross_shard(&command, Some(replier), host),
+            WorkKind::Loan { .. }
+            | WorkKind::Scripts { .. }
+            | WorkKind::Transfer
+            | WorkKind::DecidedAtApply
+                if !runs_at_home =>
+            {
+                return self.step_cross_shard(&command, item.work, host);
+            }
             _ if self.keyspace.has_lent_slots() && self.touches_lent_slot(bytes) => {
                 return StepOutcome::Stalled;
             }

@@ -378,7 +378,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::Activedefrag, "activedefrag", "yes", Flag, Runtime, "Move keys and members out of sparsely used pages, to return memory to the OS."),
     directive(Name::ActiveDefragIgnoreBytes, "active-defrag-ignore-bytes", "16mb", memory(0, i64::MAX), Runtime, "Fragmentation in bytes up to which defragmentation does not run."),
     directive(Name::ActiveDefragThresholdLower, "active-defrag-threshold-lower", "6", int(0, 1000), Runtime, "The same as a percentage of the memory in use."),
-    directive(Name::ActiveDefragCycleMax, "active-defrag-cycle-max", "25", int(1, 99), Runtime, "Percentage of a core's time that defragmentation takes while it runs."),
+    directive(Name::ActiveDefragCycleMax, "active-defrag-cycle-max", "25", int(1, 99), Runtime, "Percentage of a core's time that defragmentation takes, unless maxmemory is exceeded."),
     directive(Name::HashMaxListpackEntries, "hash-max-listpack-entries", "512", NON_NEGATIVE_INT, ClusterWide, "Maximum number of fields in a listpack hash."),
     directive(Name::HashMaxListpackValue, "hash-max-listpack-value", "64", memory(0, i64::MAX), ClusterWide, "Maximum size of a field or value in a listpack hash."),
     directive(Name::HllSparseMaxBytes, "hll-sparse-max-bytes", "3000", memory(0, i64::MAX), ClusterWide, "Maximum size of a sparse HyperLogLog."),

@@ -25,6 +25,14 @@ pub const APPLY_BACKLOG_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 /// index. Each advance of the commit index would queue another apply request for openraft's state machine.
 pub const APPLY_LAG_ENTRIES_MAX: u64 = 2048;
 
+/// The fewest loans of slots that one loan of all keyspaces may replace, however few shards there are.
+pub const LOANS_PER_GATHER_MIN: usize = 8;
+
+/// How many deliveries, and bytes of them, may queue for sleeping shards before those are woken to drop them. Both are
+/// well below what causes back-pressure.
+pub const QUIET_DELIVERIES_MAX: usize = 100;
+pub const QUIET_DELIVERY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 8;
+
 /// Estimated time that a shard spends routing one key of a cross-shard command and moving it to the executing shard.
 pub const CROSS_SHARD_KEY_NS: u64 = 250;
 

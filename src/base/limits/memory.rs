@@ -66,6 +66,40 @@ pub const RECEIVE_BUFFERS_SHARE: MemoryShare = MemoryShare {
     bytes_max: 16 * MIB,
 };
 
+/// The cache of recent log payloads, for replication and apply. The maximum is enough to serve a follower that lags by a
+/// second without reading the disk.
+pub const LOG_CACHE_SHARE: MemoryShare = MemoryShare {
+    divisor: 16,
+    bytes_min: 2 * MIB,
+    bytes_max: 32 * MIB,
+};
+
+const _: () = assert!(LOG_CACHE_SHARE.bytes_min >= 2 * super::ENTRY_BYTES_SOFT);
+
+/// The same on a standalone node, which needs only the entries about to be applied.
+pub const STANDALONE_LOG_CACHE_SHARE: MemoryShare = MemoryShare {
+    divisor: 16,
+    bytes_min: 512 * KIB,
+    bytes_max: 2 * MIB,
+};
+
+/// A shard's buffered pre-images, which are keys and parts of large values that were serialized for a checkpoint just
+/// before they changed. Above the bound, the shard stops applying writes until the pre-images are flushed. As much again
+/// may be waiting for the checkpoint's writer.
+pub const SNAPSHOT_PRE_IMAGE_SHARE: MemoryShare = MemoryShare {
+    divisor: 128,
+    bytes_min: 128 * KIB,
+    bytes_max: 4 * MIB,
+};
+
+/// How far the large values that are deleted, but not written to a checkpoint yet, may raise a shard's memory above its
+/// peak. Above the bound, the shard stops applying writes until they are written.
+pub const SNAPSHOT_RETAINED_SHARE: MemoryShare = MemoryShare {
+    divisor: 16,
+    bytes_min: MIB,
+    bytes_max: 64 * MIB,
+};
+
 /// A node's `CLIENT TRACKING` table. The maximum is enough for several clients on each of a million keys, the default
 /// of `tracking-table-max-keys`. That setting counts neither clients nor key lengths.
 pub const TRACKING_TABLE_SHARE: MemoryShare = MemoryShare {

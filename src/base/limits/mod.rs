@@ -210,27 +210,12 @@ pub const ACK_LONG_POLL_MS: u64 = 50;
 /// The retry delay after a rejected RPC to the leader, or after a failed ReadIndex request.
 pub const LEADER_REQUEST_RETRY_MS: u64 = 20;
 
-/// How far the node's freshness timestamp (the time as of which its data is known to be current) must advance before it
-/// is broadcast to the other cores. Otherwise every ReadIndex response would wake those cores, although only reads with
-/// bounded staleness need the timestamp.
-pub const FRESHNESS_BROADCAST_MS: u64 = 10;
-
 /// The default size of one log segment file.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The average size of a durable write above which new log segments are not zero-filled in advance. Writing the zeros
 /// would cost more than the file system journal commits that they avoid.
 pub const LOG_ZERO_FILL_BYTES_PER_SYNC_MAX: u64 = 256 * 1024;
-
-/// Size of the in-memory cache of recent log payloads, for replication and apply: enough to serve a follower that lags
-/// by a second without reading the disk.
-pub const LOG_CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
-
-/// The size of the cache of recent log payloads on a standalone node, which needs only the entries about to be applied.
-/// Also the lower bound when the cache is reduced to a sixteenth of `maxmemory`.
-pub const LOG_CACHE_BYTES_MIN: usize = 2 * 1024 * 1024;
-
-const _: () = assert!(LOG_CACHE_BYTES_MIN >= 2 * ENTRY_BYTES_SOFT);
 
 /// The soft limit on the size of a log *frame*, which is the set of records in one write to a segment file. It is large
 /// enough for the disk's full throughput, and small enough not to delay the frame's first record.

@@ -96,7 +96,7 @@ pub const SCRIPT_ESTIMATED_WRITE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum nesting of a script's reply. A Lua table can contain itself.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 128;
 
-/// The maximum size of a script that is statically analysed to find the keys that it accesses. Every shard runs that
+/// The maximum size of a script that is statically analysed to find the keys that it accesses. A core runs that
 /// analysis once per script.
 pub const SCRIPT_ANALYSED_BYTES_MAX: usize = 64 * 1024;
 

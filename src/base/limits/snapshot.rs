@@ -1,13 +1,5 @@
 //! Limits of the copy-on-write snapshot that a shard writes to a checkpoint.
 
-/// Limit on buffered pre-images, which are keys and parts of large values that were serialized for a checkpoint just
-/// before they changed. Above the limit, a shard stops applying writes until the pre-images are flushed.
-pub const SNAPSHOT_PRE_IMAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// How far the large values that are deleted, but not written yet, may raise a database's memory above its peak. Above
-/// the limit, a shard stops applying writes until they are written.
-pub const SNAPSHOT_RETAINED_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// A value that takes more memory than this is written in parts. Serializing this much takes up to half a millisecond.
 /// The simulator's values are small, so its limit is too.
 pub const SNAPSHOT_WHOLE_VALUE_BYTES_MAX: usize = match cfg!(feature = "sim") {

@@ -151,6 +151,10 @@ pub struct MemoryInfo {
     pub tracking_bytes: u64,
     /// The writes that this node has accepted and not yet applied.
     pub writes_in_flight_bytes: u64,
+    /// The published messages that other cores and nodes have not acknowledged.
+    pub pubsub_in_flight_bytes: u64,
+    /// The changes that the change feed has yet to write.
+    pub change_feed_queued_bytes: u64,
     /// The share of a core's time that defragmentation takes; 0 unless it is running.
     pub defrag_percent: u32,
     /// Bytes of log entries kept in memory for followers.

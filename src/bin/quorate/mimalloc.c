@@ -23,3 +23,30 @@ bool quorate_is_in_sparse_page(const void* block, size_t percent) {
   const bool is_first_in_queue = !mi_page_is_abandoned(page) && page->prev == NULL;
   return !is_first_in_queue && 100 * (size_t)page->used <= percent * page->capacity;
 }
+
+static void release_os_pages_within(uint8_t* start, uint8_t* end) {
+  start = (uint8_t*)_mi_align_up((uintptr_t)start, _mi_os_page_size());
+  end = _mi_align_down_ptr(end, _mi_os_page_size());
+  if (start < end) madvise(start, (size_t)(end - start), MADV_DONTNEED);
+}
+
+// Returns the free parts of the pages that the calling thread is filling with blocks of over 10 KiB to the OS.
+//
+// mimalloc releases only whole pages, which have 512 KiB or 4 MiB for such blocks. A single buffer in each size class
+// would keep megabytes resident for each thread.
+void quorate_trim_current_pages(void) {
+  mi_theap_t* const theap = _mi_theap_default();
+  if (!mi_theap_is_initialized(theap)) return;
+  for (size_t bin = _mi_bin(MI_SMALL_MAX_OBJ_SIZE) + 1; bin < MI_BIN_HUGE; bin++) {
+    mi_page_t* const page = theap->pages[bin].first;
+    if (page == NULL) continue;
+    const size_t size = mi_page_block_size(page);
+    _mi_page_free_collect(page, true);
+    // A free block starts with the link to the next one.
+    for (mi_block_t* block = page->free; block != NULL; block = mi_block_next(page, block)) {
+      release_os_pages_within((uint8_t*)(block + 1), (uint8_t*)block + size);
+    }
+    uint8_t* const blocks = mi_page_start(page);
+    release_os_pages_within(blocks + page->capacity * size, blocks + page->reserved * size);
+  }
+}

@@ -4,9 +4,6 @@ use std::alloc::{GlobalAlloc, Layout};
 
 use quorate::rt::AllocatorHooks;
 
-/// A mimalloc page is sparse, and so worth defragmenting, if its utilization is below this percentage.
-const SPARSE_PAGE_UTILIZATION_PERCENT: usize = 80;
-
 /// The alignment of every block: `MI_MAX_ALIGN_SIZE` in `build.rs`. `mi_malloc_aligned` is for larger ones only. It adds
 /// padding, and so takes the next size class, whenever a class has no free block at hand.
 const BLOCK_ALIGNMENT: usize = 8;
@@ -25,13 +22,15 @@ unsafe extern "C" {
 
     /// See `mimalloc.c`.
     fn quorate_is_in_sparse_page(block: *const u8, percent: usize) -> bool;
+    safe fn quorate_trim_current_pages();
 }
 
 pub const HOOKS: AllocatorHooks = AllocatorHooks {
     collect: |is_forced| mi_collect(is_forced),
+    trim: || quorate_trim_current_pages(),
     // SAFETY: the call only reads mimalloc's page metadata. A concurrent free merely makes the result slightly
     // inaccurate.
-    is_sparse: |block| unsafe { quorate_is_in_sparse_page(block, SPARSE_PAGE_UTILIZATION_PERCENT) },
+    is_sparse: |block, percent| unsafe { quorate_is_in_sparse_page(block, percent) },
 };
 
 pub struct MiMalloc;
@@ -92,6 +91,32 @@ mod tests {
                         let counted = round_up_to_size_class(bytes);
                         assert_eq!(mi_usable_size(block), counted, "{layout:?}");
                     }
+                    MiMalloc.dealloc(block, layout);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn trimming_changes_neither_live_blocks_nor_the_free_list() {
+        for bytes in [12_000, 40_000, 100_000, 500_000] {
+            let layout = Layout::from_size_align(bytes, 1).unwrap();
+            // SAFETY: each block is accessed within its size, and freed once.
+            unsafe {
+                let fill = |byte: u8| {
+                    let block = MiMalloc.alloc(layout);
+                    block.write_bytes(byte, bytes);
+                    (block, byte)
+                };
+                let mut blocks = Vec::from_iter((1..=6).map(fill));
+                for index in [4, 1] {
+                    MiMalloc.dealloc(blocks.remove(index).0, layout);
+                }
+                (super::HOOKS.trim)();
+                blocks.extend((7..=20).map(fill));
+                for (block, byte) in blocks {
+                    let content = std::slice::from_raw_parts(block, bytes);
+                    assert!(content.iter().all(|one| *one == byte), "{bytes}");
                     MiMalloc.dealloc(block, layout);
                 }
             }

@@ -35,6 +35,8 @@ pub fn stats(snapshot: &MetricsSnapshot) -> Reply<'static> {
         ("overhead.total", int(overhead)),
         ("log.entries", int(memory.log_bytes)),
         ("writes.in-flight", int(memory.writes_in_flight_bytes)),
+        ("pubsub.in-flight", int(memory.pubsub_in_flight_bytes)),
+        ("change-feed.queue", int(memory.change_feed_queued_bytes)),
         ("lua.compiled", Reply::count(memory.compiled_scripts_bytes)),
         (
             "functions.compiled",

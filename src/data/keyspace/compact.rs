@@ -16,8 +16,15 @@ use super::table::{BucketPosition, OccupiedSlot};
 /// A pass that moves at most one in this many allocations is followed by a pause of [`COMPACTION_PAUSE`].
 const CHECKS_PER_MOVE_MAX: u64 = 64;
 
+/// Each this many bytes that are moved count as another allocation, so that a few large values among many small ones
+/// are worth a pass.
+const BYTES_PER_MOVE: usize = 1024;
+
 /// The pause after a pass that moved almost nothing.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(10);
+
+/// A shortened pause lasts this many times as long as its pass took.
+const SHORT_PAUSE_FACTOR: u32 = 16;
 
 /// No slice starts before it may take this long.
 const SLICE_MIN: Duration = Duration::from_micros(20);
@@ -34,6 +41,8 @@ pub struct CompactionPace {
     pub slice_max: Duration,
     /// The share of the time, from 1 to 99.
     pub percent: u32,
+    /// A pass that moves fewer bytes is followed by a pause.
+    pub moved_bytes_min: usize,
 }
 
 /// The state of compaction between slices.
@@ -42,6 +51,8 @@ pub struct CompactionProgress {
     pass: Pass,
     /// The time from which the next slice's budget accrues. `None` before the first slice.
     budget_start: Option<Instant>,
+    /// During a pause: when it would end if it were shortened.
+    short_pause_end: Option<Instant>,
     pub stats: CompactionStats,
 }
 
@@ -64,6 +75,8 @@ struct Pass {
     large_values: Vec<(Box<[u8]>, usize)>,
     hits: u64,
     misses: u64,
+    moved_bytes: usize,
+    time: Duration,
 }
 
 impl CompactionProgress {
@@ -74,7 +87,16 @@ impl CompactionProgress {
 
     /// Ends the pause after a pass that moved almost nothing.
     pub fn resume(&mut self) {
-        self.budget_start = None;
+        (self.budget_start, self.short_pause_end) = (None, None);
+    }
+
+    /// Ends that pause as early as it can without letting futile passes take much of the time.
+    pub fn shorten_pause(&mut self) {
+        self.budget_start = self.short_pause_end.or(self.budget_start);
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.short_pause_end.is_some()
     }
 }
 
@@ -107,12 +129,20 @@ impl Keyspace {
         stats.misses += relocator.misses;
         pass.hits += relocator.hits;
         pass.misses += relocator.misses;
+        pass.moved_bytes += relocator.moved_bytes;
         // A step with large allocations may exceed the budget.
         let mut pause = (ended - started).saturating_sub(budget) * other_percent / pace.percent;
+        pass.time += ended - started;
+        compaction.short_pause_end = None;
         if pass.db == DATABASES {
-            let Pass { hits, misses, .. } = std::mem::take(pass);
-            if hits <= (hits + misses) / CHECKS_PER_MOVE_MAX {
+            let pass = std::mem::take(pass);
+            let moves = pass.hits + (pass.moved_bytes / BYTES_PER_MOVE) as u64;
+            if moves <= (pass.hits + pass.misses) / CHECKS_PER_MOVE_MAX
+                || pass.moved_bytes < pace.moved_bytes_min
+            {
                 pause += COMPACTION_PAUSE;
+                compaction.short_pause_end =
+                    Some(ended + pause.min(pass.time * SHORT_PAUSE_FACTOR));
             }
         }
         compaction.budget_start = Some(ended + pause);
@@ -232,6 +262,7 @@ mod tests {
             let pace = CompactionPace {
                 slice_max,
                 percent: 25,
+                moved_bytes_min: 0,
             };
             self.keyspace
                 .compact(&mut self.progress, pace, || self.now.get(), check);
@@ -320,6 +351,20 @@ mod tests {
         assert!((100_000..110_000).contains(&run(Duration::ZERO)));
         assert_eq!(run(COMPACTION_PAUSE), 0);
         assert!(run(MILLISECOND) >= 5000);
+    }
+
+    #[test]
+    fn a_shortened_pause_is_in_proportion_to_its_pass() {
+        let mut compactor = Compactor::new(MICROSECOND);
+        while !compactor.progress.is_paused() {
+            compactor.run(MILLISECOND, MILLISECOND, |_| false);
+        }
+        let pause = compactor.progress.stats.time * SHORT_PAUSE_FACTOR;
+        assert!(pause < COMPACTION_PAUSE / 2);
+        compactor.progress.shorten_pause();
+        assert_eq!(compactor.run(pause, MILLISECOND, |_| false), 0);
+        assert!(compactor.run(MILLISECOND, MILLISECOND, |_| false) > 0);
+        assert!(!compactor.progress.is_paused());
     }
 
     #[test]

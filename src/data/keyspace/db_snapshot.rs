@@ -204,7 +204,7 @@ impl DbSnapshot {
     /// Moves the buffered pre-images to `out`. Each chunk must begin with this.
     pub fn drain_pre_images(&mut self, out: &mut Vec<u8>) {
         // The whole entries come first, because the start records of the saved parts are among them.
-        out.append(&mut self.pre_images);
+        out.extend_from_slice(&std::mem::take(&mut self.pre_images));
         self.large_values.sink.drain_into(out);
     }
 

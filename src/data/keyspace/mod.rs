@@ -54,7 +54,7 @@ pub use propagation::PropagationBuffer;
 #[cfg(test)]
 pub use slot_loan::{LoanBug, PLANTED_LOAN_BUG};
 pub use slot_loan::{LoanKey, SlotLoan};
-pub use snapshot::SnapshotProgress;
+pub use snapshot::{SnapshotLimits, SnapshotProgress};
 pub use table::{Hash64, SCAN_POSITION_BITS, ScanPage, Table};
 pub use unconfirmed_pops::UnconfirmedPops;
 pub use unowned_keys::UnownedKeysCursor;

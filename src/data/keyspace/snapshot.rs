@@ -1,6 +1,6 @@
 //! Serializes a snapshot of a keyspace at one log position, chunk by chunk, and loads a keyspace from chunks.
 
-use crate::base::limits::{DATABASES, SNAPSHOT_PRE_IMAGE_BYTES_MAX, SNAPSHOT_RETAINED_BYTES_MAX};
+use crate::base::limits::{DATABASES, SNAPSHOT_PRE_IMAGE_SHARE, SNAPSHOT_RETAINED_SHARE};
 use crate::data::value::chunk::{self, ChunkReader, EntryHead, EntryRecord, Record, ValuePart};
 use crate::data::value::{ByteReader, DeserializeError, Value, ValueBuilder};
 
@@ -32,6 +32,23 @@ pub(super) struct LoadingValue {
 }
 
 const PART_OUT_OF_ORDER: DeserializeError = DeserializeError("a value's parts are out of order");
+
+/// How much old data one shard's snapshot may hold.
+#[derive(Debug, Clone, Copy)]
+pub struct SnapshotLimits {
+    pub pre_image_bytes: usize,
+    retained_bytes: usize,
+}
+
+impl SnapshotLimits {
+    /// For one of `shards` shards under a memory limit of `limit_bytes`; 0 means none.
+    pub fn new(limit_bytes: u64, shards: usize) -> SnapshotLimits {
+        SnapshotLimits {
+            pre_image_bytes: SNAPSHOT_PRE_IMAGE_SHARE.per_core(limit_bytes, shards),
+            retained_bytes: SNAPSHOT_RETAINED_SHARE.per_core(limit_bytes, shards),
+        }
+    }
+}
 
 impl Keyspace {
     /// Starts a copy-on-write snapshot of the current state, aborting any running snapshot. All existing keys must have
@@ -96,10 +113,10 @@ impl Keyspace {
     }
 
     /// Whether the running snapshot holds so much old data that writes must wait for it.
-    pub fn is_snapshot_lagging(&self) -> bool {
+    pub fn is_snapshot_lagging(&self, limits: SnapshotLimits) -> bool {
         let excess_bytes = self.databases.iter().map(Database::snapshot_excess_bytes);
-        self.pre_image_bytes() > SNAPSHOT_PRE_IMAGE_BYTES_MAX
-            || excess_bytes.sum::<usize>() > SNAPSHOT_RETAINED_BYTES_MAX
+        self.pre_image_bytes() > limits.pre_image_bytes
+            || excess_bytes.sum::<usize>() > limits.retained_bytes
     }
 
     /// Ends the running snapshot, complete or not.

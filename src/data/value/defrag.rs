@@ -14,7 +14,7 @@ pub struct Relocator<'s> {
     /// The allocations that were moved, and those that were checked and left.
     pub hits: u64,
     pub misses: u64,
-    moved_bytes: usize,
+    pub moved_bytes: usize,
 }
 
 impl<'s> Relocator<'s> {

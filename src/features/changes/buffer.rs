@@ -193,6 +193,11 @@ impl ChangeBuffer {
         }
     }
 
+    /// The size of all shards' changes that the writer has yet to write.
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes.load(Ordering::Relaxed)
+    }
+
     /// Sends the buffered changes and the applied index to the writer. A report without changes is deferred while the
     /// writer's queue is long.
     pub fn report_applied(&mut self, index: u64) {

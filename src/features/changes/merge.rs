@@ -1,7 +1,7 @@
 //! Merges the key change events that the shards report into one change feed record per log index.
 
 use crate::base::key_version::Version;
-use crate::base::merge::{Batch, ShardMerger};
+use crate::base::merge::{Batch, RoutedIndexes, ShardMerger};
 
 use super::buffer::{CHANGE_HEADER_BYTES, ShardReport};
 
@@ -28,6 +28,10 @@ impl ChangeMerger {
             first_reported_indexes: vec![None; shards],
             freed_bytes: 0,
         }
+    }
+
+    pub fn routed_indexes(&self) -> RoutedIndexes {
+        self.shard_merger.routed_indexes()
     }
 
     pub fn add(&mut self, report: ShardReport) {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
+use crate::base::merge::RoutedIndexes;
 use crate::base::sync::Mutex;
 use crate::rt;
 
@@ -35,6 +36,7 @@ pub struct FeedWriter {
     queued_bytes: Arc<AtomicUsize>,
     consumer_count: Arc<AtomicUsize>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    pub routed_indexes: RoutedIndexes,
 }
 
 impl FeedWriter {
@@ -56,12 +58,14 @@ impl FeedWriter {
             is_withheld: false,
             queued_bytes: queued_bytes.clone(),
         };
+        let routed_indexes = thread.merger.routed_indexes();
         let thread = rt::spawn_thread("changes", move || thread.run(&receiver))?;
         Ok(FeedWriter {
             sender,
             queued_bytes,
             consumer_count: Arc::default(),
             thread: Arc::new(Mutex::new(Some(thread))),
+            routed_indexes,
         })
     }
 

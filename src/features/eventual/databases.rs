@@ -17,6 +17,7 @@ use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error, Failure};
 use crate::rt::mesh::Outbox;
+use crate::rt::per_core::PerCore;
 use crate::shard::Shard;
 
 use super::host::Message;
@@ -41,7 +42,7 @@ pub struct EventualState {
     pub(super) sync: Option<Rc<PeerSync>>,
     pub(super) status: SyncStatus,
     /// Commands for other cores' replicas, indexed by core.
-    pub(super) outbox: Vec<DirectCommands>,
+    pub(super) outbox: PerCore<DirectCommands>,
     /// Commands received from other cores that have not run yet.
     pub(super) inbox: VecDeque<DirectCommands>,
     /// The monotonic time at which changes are next pushed to peers.
@@ -77,9 +78,7 @@ impl EventualState {
             replica: None,
             sync,
             status: SyncStatus::default(),
-            outbox: (0..layout.cores)
-                .map(|_| DirectCommands::default())
-                .collect(),
+            outbox: PerCore::new(layout.cores),
             inbox: VecDeque::new(),
             next_push_ms: 0,
             is_memory_full: false,
@@ -175,10 +174,8 @@ impl EventualState {
 
     /// Sends the commands that this event-loop iteration has queued for other cores.
     pub fn flush(&mut self, out: &mut impl Outbox<Message>) {
-        for (core, commands) in self.outbox.iter_mut().enumerate() {
-            if !commands.callers.is_empty() {
-                out.send(core, Message::Commands(std::mem::take(commands).into()));
-            }
+        for (core, commands) in self.outbox.drain() {
+            out.send(core, Message::Commands(commands.into()));
         }
     }
 

@@ -160,7 +160,7 @@ impl<H: Host> EventualRunner<'_, H> {
         client.read_window.start();
         let seq = client.reserve_remote_reply();
         let caller = client.caller(self.state.core, request.id, seq);
-        let out = &mut self.state.outbox[core];
+        let out = self.state.outbox.add_to(core);
         let command = (request.spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
         encode_client_command(
             client,

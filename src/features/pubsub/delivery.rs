@@ -11,7 +11,7 @@ use crate::net::resp::encode_int;
 use crate::rt::mesh::Outbox;
 
 use super::channel_counts::CountsQuery;
-use super::exchange::{PubSub, take_if_nonempty};
+use super::exchange::PubSub;
 use super::gap::Gap;
 use super::pending::{PeerBatch, Publisher};
 use super::progress::ReplayStatus;
@@ -124,10 +124,8 @@ impl PubSub {
         if let Some(gap) = self.unannounced_gap.take() {
             self.announce_gap(gap, out);
         }
-        for (core, published) in self.batches_for_cores.iter_mut().enumerate() {
-            if let Some(published) = take_if_nonempty(published) {
-                out.send(core, Message::Published(published.into()));
-            }
+        for (core, published) in self.batches_for_cores.drain() {
+            out.send(core, Message::Published(published.into()));
         }
     }
 
@@ -144,8 +142,8 @@ impl PubSub {
     fn announce_gap(&mut self, gap: Gap, out: &mut impl Outbox<Message>) {
         self.disconnect_affected_subscribers(&gap);
         let gap = Arc::new(gap);
-        for core in (0..self.batches_for_cores.len()).filter(|core| *core != self.core) {
-            if let Some(published) = take_if_nonempty(&mut self.batches_for_cores[core]) {
+        for core in (0..self.batches_for_cores.core_count()).filter(|core| *core != self.core) {
+            if let Some(published) = self.batches_for_cores.take(core) {
                 out.send(core, Message::Published(published.into()));
             }
             out.send(core, Message::Gap(gap.clone()));

@@ -7,11 +7,14 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use crate::base::layout::Layout;
-use crate::base::limits::{CLEANUP_ITEMS_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX};
-use crate::base::slot::slot_of;
+use crate::base::limits::{
+    CLEANUP_ITEMS_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX, WRITES_IN_FLIGHT_SHARE,
+};
+use crate::base::slot::{ShardSet, slot_of};
 use crate::command::subscriber_counts::PublishDetector;
 use crate::command::{Fanout, SPUBLISH_ID, Spec};
 use crate::net::resp::Args;
+use crate::rt::per_core::PerCore;
 
 use super::channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 use super::gap::Gap;
@@ -62,7 +65,7 @@ pub struct PubSub {
     /// Messages for this core's connections, written to their output buffers once per event-loop iteration.
     pub(super) pushes: PushQueue,
     /// Outgoing messages for each other core.
-    pub(super) batches_for_cores: Vec<PublishBatch>,
+    pub(super) batches_for_cores: PerCore<PublishBatch>,
     /// Outgoing messages for the other nodes.
     batch_for_peers: PublishBatch,
     /// Messages published by scripts of this node's clients. Each replica runs the script itself, so these go only to
@@ -71,6 +74,8 @@ pub struct PubSub {
     pending_publishes: PendingPublishes,
     /// Bytes sent to other cores and not yet acknowledged.
     core_in_flight_bytes: usize,
+    /// The value of `core_in_flight_bytes` at which `PUBLISH` waits.
+    publish_bytes_max: usize,
     /// Bytes sent to other nodes and not yet acknowledged.
     peer_in_flight_bytes: usize,
     has_peers: bool,
@@ -106,11 +111,12 @@ impl PubSub {
             publish_detector: PublishDetector::default(),
             subscriptions: Subscriptions::new(core, filter),
             pushes: PushQueue::default(),
-            batches_for_cores: (0..layout.cores).map(|_| PublishBatch::default()).collect(),
+            batches_for_cores: PerCore::new(layout.cores),
             batch_for_peers: PublishBatch::default(),
             batch_for_non_replicas: PublishBatch::default(),
             pending_publishes: PendingPublishes::default(),
             core_in_flight_bytes: 0,
+            publish_bytes_max: WRITES_IN_FLIGHT_SHARE.bytes_max,
             peer_in_flight_bytes: 0,
             has_peers: false,
             progress,
@@ -128,10 +134,21 @@ impl PubSub {
         self.has_peers = has_peers;
     }
 
+    /// Applies the effective `maxmemory`. It delays publishers only, so a small limit drops no more messages.
+    pub fn set_memory_limit(&mut self, limit_bytes: u64, shards: usize) {
+        self.publish_bytes_max = WRITES_IN_FLIGHT_SHARE.per_core(limit_bytes, shards);
+    }
+
+    pub fn in_flight_bytes(&self) -> usize {
+        self.core_in_flight_bytes + self.peer_in_flight_bytes
+    }
+
     /// Whether connections may publish, because the bytes in flight are below the limit.
     #[inline]
     pub(super) fn has_publish_capacity(&self) -> bool {
-        self.has_local_capacity() && self.peer_in_flight_bytes < PUBSUB_IN_FLIGHT_BYTES_MAX
+        self.has_local_capacity()
+            && self.core_in_flight_bytes < self.publish_bytes_max
+            && self.peer_in_flight_bytes < PUBSUB_IN_FLIGHT_BYTES_MAX
     }
 
     /// Like `has_publish_capacity`, for messages that stay on this node. It is false while a gap has yet to be
@@ -270,10 +287,7 @@ impl PubSub {
         let mut missing = Vec::new();
         self.subscriptions
             .for_each_match(is_shard_channel, channel, |_, ids| missing.extend(ids));
-        let (filter, slot) = (self.subscriptions.filter(), slot_of(channel));
-        let is_subscribed =
-            |core| core != self.core && filter.may_match(core, slot, is_shard_channel);
-        let has_remote_subscribers = (0..self.batches_for_cores.len()).any(is_subscribed);
+        let has_remote_subscribers = !self.other_cores_for(is_shard_channel, channel).is_empty();
         if has_remote_subscribers {
             let now = Instant::now();
             let gap = self.unannounced_gap.get_or_insert_with(|| Gap::new(now));
@@ -332,19 +346,11 @@ impl PubSub {
     ) -> (u64, usize) {
         let receivers = self.queue_for_subscribers(is_shard_channel, channel, message);
         let mut others = 0;
-        if self.batches_for_cores.len() > 1 {
-            let slot = slot_of(channel);
-            for core in 0..self.batches_for_cores.len() {
-                if core != self.core
-                    && self
-                        .subscriptions
-                        .filter()
-                        .may_match(core, slot, is_shard_channel)
-                {
-                    self.core_in_flight_bytes +=
-                        add_and_count_bytes(&mut self.batches_for_cores[core], &add);
-                    others += 1;
-                }
+        if self.batches_for_cores.core_count() > 1 {
+            for core in self.other_cores_for(is_shard_channel, channel).iter() {
+                self.core_in_flight_bytes +=
+                    add_and_count_bytes(self.batches_for_cores.add_to(core), &add);
+                others += 1;
             }
         }
         if self.has_peers && scope == PublishScope::Cluster {
@@ -352,6 +358,15 @@ impl PubSub {
             others += 1;
         }
         (receivers, others)
+    }
+
+    /// The other cores that may have a subscriber for `channel`.
+    #[inline]
+    fn other_cores_for(&self, is_shard_channel: bool, channel: &[u8]) -> ShardSet {
+        let filter = self.subscriptions.filter();
+        let mut cores = filter.matching_cores(slot_of(channel), is_shard_channel);
+        cores.remove(self.core);
+        cores
     }
 
     /// Queues a message for this core's subscribers, and returns their number.
@@ -444,6 +459,6 @@ fn add_and_count_bytes(published: &mut PublishBatch, add: impl Fn(&mut PublishBa
 }
 
 #[inline]
-pub(super) fn take_if_nonempty(published: &mut PublishBatch) -> Option<PublishBatch> {
+fn take_if_nonempty(published: &mut PublishBatch) -> Option<PublishBatch> {
     (!published.is_empty()).then(|| std::mem::take(published))
 }

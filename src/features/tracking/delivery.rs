@@ -14,7 +14,10 @@ impl Tracking {
         if !self.has_pending_invalidations() {
             return false;
         }
-        let stale = std::mem::take(&mut self.pending_invalidations[self.core]);
+        let stale = self
+            .pending_invalidations
+            .take(self.core)
+            .unwrap_or_default();
         for (id, is_own_write, invalidation) in stale.for_readers {
             let should_send = clients.client(id).is_some_and(|client| {
                 let tracking = &client.session.tracking;
@@ -37,7 +40,7 @@ impl Tracking {
                 self.send_invalidation(id, &Invalidation::AllKeys, clients);
             }
         }
-        let redirected = std::mem::take(&mut self.pending_redirects[self.core]);
+        let redirected = self.pending_redirects.take(self.core).unwrap_or_default();
         let broken = deliver_redirected(redirected, clients);
         notify_broken_redirects(&broken, clients);
         true
@@ -78,11 +81,13 @@ impl Tracking {
             return;
         };
         if let Some(redirect) = client.session.tracking.redirect {
-            self.pending_redirects[redirect.core].push(RedirectedInvalidation {
-                target_client: redirect.client,
-                tracking_client: id,
-                invalidation: invalidation.clone(),
-            });
+            self.pending_redirects
+                .add_to(redirect.core)
+                .push(RedirectedInvalidation {
+                    target_client: redirect.client,
+                    tracking_client: id,
+                    invalidation: invalidation.clone(),
+                });
         } else if client.session.protocol == Protocol::Resp3 {
             let message = invalidation.encode(Protocol::Resp3);
             let bytes = message.len() + client.held_bytes();
@@ -109,7 +114,7 @@ impl Tracking {
             TrackingMessage::Flushed => self.on_flush(),
             TrackingMessage::SnapshotInstalled => self.invalidate_all = true,
             TrackingMessage::Invalidate(mut stale) => {
-                let local = &mut self.pending_invalidations[self.core];
+                let local = self.pending_invalidations.add_to(self.core);
                 local.for_readers.append(&mut stale.for_readers);
                 local.for_bcast.append(&mut stale.for_bcast);
             }

@@ -11,6 +11,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::{shard_of, slot_of};
 use crate::rt::mesh::Outbox;
+use crate::rt::per_core::PerCore;
 
 use super::flags::TrackingFlags;
 use super::message::{
@@ -33,9 +34,9 @@ pub struct Tracking {
     /// This core's connections that have closed since the last tick.
     closed: Vec<ClientRef>,
     /// Pending invalidations for each core, including this one.
-    pub(super) pending_invalidations: Vec<PendingInvalidations>,
+    pub(super) pending_invalidations: PerCore<PendingInvalidations>,
     /// Pending messages for `REDIRECT` targets on each core, including this one.
-    pub(super) pending_redirects: Vec<Vec<RedirectedInvalidation>>,
+    pub(super) pending_redirects: PerCore<Vec<RedirectedInvalidation>>,
     /// Every tracking connection of this core must drop its whole cache.
     pub(super) invalidate_all: bool,
     /// When all client caches were last invalidated because the node was cut off from a quorum, in Unix ms.
@@ -79,10 +80,8 @@ impl Tracking {
                 bytes_max: TRACKING_TABLE_SHARE.bytes_max / layout.shards,
             },
             closed: Vec::new(),
-            pending_invalidations: (0..layout.cores)
-                .map(|_| PendingInvalidations::default())
-                .collect(),
-            pending_redirects: (0..layout.cores).map(|_| Vec::new()).collect(),
+            pending_invalidations: PerCore::new(layout.cores),
+            pending_redirects: PerCore::new(layout.cores),
             invalidate_all: false,
             last_isolation_flush_ms: None,
         }
@@ -191,7 +190,7 @@ impl Tracking {
     ) {
         let invalidation = Invalidation::from_keys([&*key].into_iter());
         for reader in readers {
-            let read = &mut self.pending_invalidations[reader.core()].for_readers;
+            let read = &mut self.pending_invalidations.add_to(reader.core()).for_readers;
             read.push((
                 reader.client(),
                 writer == Some(reader),
@@ -206,7 +205,8 @@ impl Tracking {
         for core in 0..self.layout.cores {
             if self.prefixes.flags().has_prefixes(core) {
                 let key = shared.get_or_insert_with(|| Arc::from(key));
-                self.pending_invalidations[core]
+                self.pending_invalidations
+                    .add_to(core)
                     .for_bcast
                     .push((key.clone(), writer));
             }
@@ -237,28 +237,29 @@ impl Tracking {
         }
     }
 
-    /// Sends `core` the invalidations that were queued for it in this event loop iteration.
-    pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<TrackingMessage>) {
-        let (stale, redirected) = (
-            &mut self.pending_invalidations[core],
-            &mut self.pending_redirects[core],
-        );
-        if !stale.is_empty() {
-            out.send(core, TrackingMessage::Invalidate(std::mem::take(stale)));
-        }
-        if !redirected.is_empty() {
-            out.send(
-                core,
-                TrackingMessage::Redirected(std::mem::take(redirected)),
-            );
+    /// Sends the other cores the invalidations that were queued for them in this event loop iteration.
+    pub fn send_to_cores(&mut self, out: &mut impl Outbox<TrackingMessage>) {
+        let mut cores = self.pending_invalidations.pending_cores();
+        cores.extend(self.pending_redirects.pending_cores());
+        cores.remove(self.core);
+        for core in cores.iter() {
+            if let Some(stale) = self.pending_invalidations.take(core) {
+                out.send(core, TrackingMessage::Invalidate(stale));
+            }
+            if let Some(redirected) = self.pending_redirects.take(core) {
+                out.send(core, TrackingMessage::Redirected(redirected));
+            }
         }
     }
 
     /// Whether invalidations are pending for this core's connections.
     pub(super) fn has_pending_invalidations(&self) -> bool {
         self.invalidate_all
-            || !self.pending_invalidations[self.core].is_empty()
-            || !self.pending_redirects[self.core].is_empty()
+            || self
+                .pending_invalidations
+                .pending_cores()
+                .contains(self.core)
+            || self.pending_redirects.pending_cores().contains(self.core)
     }
 
     /// Whether there are invalidations to send or cleanup to do in the next event loop iteration.

@@ -65,12 +65,6 @@ pub struct PendingInvalidations {
     pub(super) for_bcast: Vec<(Arc<[u8]>, Option<ClientRef>)>,
 }
 
-impl PendingInvalidations {
-    pub fn is_empty(&self) -> bool {
-        self.for_readers.is_empty() && self.for_bcast.is_empty()
-    }
-}
-
 /// An invalidation for a `REDIRECT` target.
 pub struct RedirectedInvalidation {
     pub(super) target_client: u64,

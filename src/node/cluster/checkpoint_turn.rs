@@ -66,7 +66,7 @@ impl Rpc {
             _ => phase,
         };
         let is_wanted = phase != CheckpointPhase::Idle;
-        match self.sequencer.raft_status().0.role {
+        match self.sequencer.raft_status().role {
             RaftRole::Follower { .. } if turn.is_in_flight.get() => {}
             RaftRole::Follower { leader } => {
                 turn.phase.set(phase);

@@ -101,7 +101,7 @@ impl Rpc {
 
     /// Keeps an idle follower's view of the leader's clock current. Called about ten times a second.
     pub fn poll_leader_clock(self: &Rc<Self>) {
-        let role = self.sequencer.raft_status().0.role;
+        let role = self.sequencer.raft_status().role;
         let is_follower = matches!(role, RaftRole::Follower { .. }) && !self.group.is_witness();
         if is_follower
             && self

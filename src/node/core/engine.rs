@@ -14,7 +14,7 @@ use crate::base::clock;
 use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
 use crate::base::error::{ErrorCode, REMOVED_MESSAGE};
 use crate::base::layout::Layout;
-use crate::base::limits::FRESHNESS_BROADCAST_MS;
+use crate::base::merge::RoutedIndexes;
 use crate::base::metrics::{CoreMetrics, Rates, Stage};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
@@ -32,8 +32,9 @@ use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
-use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
+use crate::node::raft_status::{NodeStatus, RaftRole};
 use crate::rt::mesh::Mesh;
+use crate::rt::waste::WasteMonitor;
 use crate::shard::{OnLock, PlanOptions, Router, Shard};
 
 use super::admission::AdmissionState;
@@ -42,6 +43,7 @@ use super::checkpoint::CheckpointWork;
 use super::event::Event;
 use super::eventual_host::EventualHost;
 use super::expiry::ActiveExpiry;
+use super::freshness::Freshness;
 use super::message::Message;
 use super::outbox::Outboxes;
 use super::overdue::OverdueRequests;
@@ -82,11 +84,13 @@ pub struct Engine {
     /// `Some` on the Raft core.
     pub(in crate::node) raft: Option<RaftCore>,
     pub(in crate::node) router: Router,
-    /// The change feed (change data capture) is enabled. It needs every shard's progress, so every shard gets every
-    /// delivery.
+    /// On the Raft core: where the change feed and the stream for Redis replicas learn which shards to wait for.
+    pub(in crate::node) routed_indexes: Vec<RoutedIndexes>,
+    /// The change feed (change data capture) is enabled.
     pub(in crate::node) has_change_feed: bool,
     /// The node's Raft status, and its degraded conditions, such as full memory or clock skew.
     pub(in crate::node) status: NodeStatus,
+    pub(in crate::node) freshness: Freshness,
     pub(in crate::node) default_guarantees: DefaultGuarantees,
     pub(in crate::node) active_defrag: Option<ActiveDefrag>,
     pub(in crate::node) admission: AdmissionState,
@@ -121,10 +125,11 @@ pub struct DeferredWork {
     pub reads: Vec<(usize, DirectCommands)>,
     pub expiry: ActiveExpiry,
     /// The Raft core's request for eviction candidates. It is deferred while this core's keyspace is lent to another
-    /// shard for a multi-shard command.
+    /// shard for a multi-shard command, or a checkpoint holds up its deliveries.
     pub victim_search: Option<VictimSearch>,
-    /// The Unix time at which the running defragmentation pass began.
-    pub defrag_since_ms: Option<u64>,
+    pub defrag: Defragmentation,
+    /// Used on the Raft core.
+    pub waste_monitor: WasteMonitor,
     /// On the Raft core: the monotonic times at which the usage rose above `maxmemory`, and was last seen there.
     pub over_limit_ms: Option<(u64, u64)>,
     pub unblocks: Vec<PendingUnblock>,
@@ -134,6 +139,16 @@ pub struct DeferredWork {
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,
     pub checkpoint: CheckpointWork,
+}
+
+#[derive(Default)]
+pub struct Defragmentation {
+    /// The Unix time at which the running pass began.
+    pub since_ms: Option<u64>,
+    /// The core continues instead of sleeping.
+    pub is_urgent: bool,
+    /// The last [round](crate::rt::waste::round) for which a pause was ended.
+    pub round: u64,
 }
 
 /// A `CLIENT UNBLOCK` for a connection of this core.
@@ -203,6 +218,23 @@ impl DefaultGuarantees {
     }
 }
 
+fn attach_shared_state(raft: &RaftCore, shared: &SharedState, config: &Config) {
+    raft.sequencer.set_memory_usage(shared.memory.clone());
+    if let Some(cluster) = &raft.cluster {
+        cluster.rpc.scripts.replace(shared.scripts.clone());
+        if config.is_witness() {
+            let copy = shared.cluster_users.clone();
+            crate::rt::spawn(witness_users::follow(Rc::downgrade(cluster), copy));
+        }
+    }
+    if let Some(groups) = &raft.groups {
+        groups.node.attach_usage(shared.usage.clone());
+        groups
+            .event_source
+            .attach_event_filter(shared.event_filter.clone());
+    }
+}
+
 impl Engine {
     /// Creates the engine of core `mesh.core()`. `raft` is `Some` on the Raft core, and `shard` on a core that owns a
     /// shard.
@@ -217,28 +249,17 @@ impl Engine {
     ) -> Self {
         let core = mesh.core();
         let (memory, backend) = (shared.memory.clone(), shared.backend);
-        let (router, has_change_feed) = (
-            Router::new(layout.shards, shared.fences.clone()),
-            shared.change_feed.is_some(),
-        );
+        let router = Router::new(layout.shards, shared.router_links.clone());
+        let (has_change_feed, freshness) = (shared.change_feed.is_some(), shared.freshness.clone());
         if let Some(shard) = &mut shard {
-            shard.set_fences(shared.fences.clone());
+            router.connect(shard);
         }
+        let mut routed_indexes = Vec::new();
         if let Some(raft) = &raft {
-            raft.sequencer.set_memory_usage(memory.clone());
-            if let Some(cluster) = &raft.cluster {
-                cluster.rpc.scripts.replace(shared.scripts.clone());
-                if config.is_witness() {
-                    let copy = shared.cluster_users.clone();
-                    crate::rt::spawn(witness_users::follow(std::rc::Rc::downgrade(cluster), copy));
-                }
-            }
-            if let Some(groups) = &raft.groups {
-                groups.node.attach_usage(shared.usage.clone());
-                groups
-                    .event_source
-                    .attach_event_filter(shared.event_filter.clone());
-            }
+            attach_shared_state(raft, &shared, &config);
+            routed_indexes.push(raft.state_machine.replicas.routed_indexes());
+            let feed = shared.change_feed.as_ref();
+            routed_indexes.extend(feed.map(|feed| feed.routed_indexes.clone()));
         }
         let (tls, cluster_users) = (shared.tls.clone(), shared.cluster_users.clone());
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
@@ -261,8 +282,10 @@ impl Engine {
             last_delivery: 0,
             raft,
             router,
+            routed_indexes,
             has_change_feed,
             status: NodeStatus::default(),
+            freshness,
             default_guarantees: DefaultGuarantees::from_config(&config),
             active_defrag: config.active_defrag(),
             admission: AdmissionState::new(&config),
@@ -300,6 +323,12 @@ impl Engine {
     pub(in crate::node) fn leader_now_ms(&self) -> u64 {
         self.now_ms
             .wrapping_add_signed(-self.status.degraded.clock_skew_ms)
+    }
+
+    /// Whether this core's shard has deliveries that it has not finished.
+    #[inline]
+    pub(in crate::node) fn has_apply_backlog(&self) -> bool {
+        self.shard.as_ref().is_some_and(|shard| shard.backlog() > 0)
     }
 
     /// Whether further commands must wait for the next iteration, to bound latency.
@@ -502,17 +531,9 @@ impl Engine {
         if let Some(index) = raft.health.take_replay_end_index() {
             self.outbox.pubsub.set_replay_end_index(index);
         }
-        let change = raft.refresh_status(&mut self.status);
-        let fresh_ms = self.status.fresh_as_of_ms;
-        let was_recently_broadcast = fresh_ms
-            .saturating_sub(raft.last_broadcast_fresh_as_of_ms.get())
-            < FRESHNESS_BROADCAST_MS;
-        if change == StatusChange::Unchanged
-            || (change == StatusChange::FreshnessOnly && was_recently_broadcast)
-        {
+        if !raft.refresh_status(&mut self.status) {
             return;
         }
-        raft.last_broadcast_fresh_as_of_ms.set(fresh_ms);
         self.on_status_change();
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
             let message = Message::Status(self.status.clone());
@@ -528,6 +549,12 @@ impl Engine {
         self.writes
             .set_memory_limit(limit_bytes, self.layout.shards);
         self.outbox.tracking.set_memory_limit(limit_bytes);
+        self.outbox
+            .pubsub
+            .set_memory_limit(limit_bytes, self.layout.shards);
+        if let Some(shard) = &mut self.shard {
+            shard.set_memory_limit(limit_bytes);
+        }
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         // Notifications, scripts' messages and the change feed come from this node's data.
         let is_quarantined = self.is_quarantined();
@@ -567,7 +594,9 @@ impl Engine {
 
     #[inline]
     pub(in crate::node) fn submit(&mut self, mut submission: Submission) {
-        submission.plan(self.plan_options());
+        submission.plan(self.plan_options(), &mut |script| {
+            self.router.confinement.is_confined(&self.catalog, script)
+        });
         submission.local.submitted_ms = clock::monotonic_ms();
         submission.local.is_overdue = self.overdue.is_batch_overdue();
         submission.local.on_lock = match self.outbox.routing.expects_locks {

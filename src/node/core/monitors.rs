@@ -5,6 +5,7 @@
 
 use std::fmt::Write;
 
+use crate::base::slot::ShardSet;
 use crate::command::secret;
 use crate::net::resp::Args;
 
@@ -13,8 +14,9 @@ use crate::net::resp::Args;
 pub struct Monitors {
     /// At least one core has a `MONITOR` client.
     pub is_active: bool,
-    /// For each core: whether it has monitors, and the lines not yet sent to it.
-    cores: Vec<(bool, Vec<u8>)>,
+    cores_with_monitors: ShardSet,
+    /// For each core, the lines not yet sent to it.
+    lines: Vec<Vec<u8>>,
     /// This core's monitoring connections.
     pub local_clients: Vec<u64>,
 }
@@ -23,15 +25,24 @@ impl Monitors {
     pub fn new(cores: usize) -> Monitors {
         Monitors {
             is_active: false,
-            cores: vec![(false, Vec::new()); cores],
+            cores_with_monitors: ShardSet::default(),
+            lines: vec![Vec::new(); cores],
             local_clients: Vec::new(),
         }
     }
 
     /// Records whether `core` has monitors.
     pub fn set_core_has_monitors(&mut self, core: usize, has_monitors: bool) {
-        self.cores[core] = (has_monitors, Vec::new());
-        self.is_active = self.cores.iter().any(|(has_monitors, _)| *has_monitors);
+        match has_monitors {
+            true => self.cores_with_monitors.insert(core),
+            false => self.cores_with_monitors.remove(core),
+        }
+        self.lines[core] = Vec::new();
+        self.is_active = !self.cores_with_monitors.is_empty();
+    }
+
+    pub fn cores_with_monitors(&self) -> ShardSet {
+        self.cores_with_monitors
     }
 
     /// Queues the line for a request. `now_us` is Unix time, `address` the client's.
@@ -46,33 +57,31 @@ impl Monitors {
             append_quoted(secret::redacted_arg(name, args, index), &mut line);
         }
         line.push_str("\r\n");
-        for (has_monitors, lines) in &mut self.cores {
-            if *has_monitors {
-                lines.extend_from_slice(line.as_bytes());
-            }
+        for core in self.cores_with_monitors.iter() {
+            self.lines[core].extend_from_slice(line.as_bytes());
         }
     }
 
     /// For each core, the current length in bytes of the lines queued for it.
     pub fn end_offsets(&self) -> Vec<usize> {
-        self.cores.iter().map(|(_, lines)| lines.len()).collect()
+        self.lines.iter().map(Vec::len).collect()
     }
 
     /// Moves the line that was recorded last, which starts at the offsets `from`, back to the earlier offsets `to`.
     /// Both hold one offset per core, from `end_offsets`.
     pub fn move_last_line(&mut self, from: &[usize], to: &[usize]) {
-        for (((_, lines), from), to) in self.cores.iter_mut().zip(from).zip(to) {
+        for ((lines, from), to) in self.lines.iter_mut().zip(from).zip(to) {
             lines[*to..].rotate_left(from - to);
         }
     }
 
     pub fn has_lines(&self, core: usize) -> bool {
-        !self.cores[core].1.is_empty()
+        !self.lines[core].is_empty()
     }
 
     /// Takes the pending lines for `core`, if any.
     pub fn take(&mut self, core: usize) -> Option<Vec<u8>> {
-        let lines = &mut self.cores[core].1;
+        let lines = &mut self.lines[core];
         (!lines.is_empty()).then(|| std::mem::take(lines))
     }
 }

@@ -30,6 +30,7 @@ use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
 use crate::rt::mesh::{Mesh, Outbox};
+use crate::rt::per_core::PerCore;
 use crate::shard::{Caller, Delivery, ForwardedCommand, Host, RemoteWait, ShardMessage, WaiterId};
 
 use super::busy_core::CoreScripts;
@@ -54,8 +55,8 @@ pub(in crate::node) struct Outboxes {
     pub(super) layout: Layout,
     pub mailbox: Mailbox,
     /// For each core, the read commands to send to its shard.
-    pub reads: Vec<DirectCommands>,
-    replies: Vec<Replies>,
+    pub reads: PerCore<DirectCommands>,
+    replies: PerCore<Replies>,
     pub costs: CostObservers,
     acl_log_len_max: usize,
     pub acl_log: Arc<Mutex<AclLog>>,
@@ -93,10 +94,8 @@ impl Outboxes {
                 mesh,
                 to_self: VecDeque::new(),
             },
-            reads: (0..layout.cores)
-                .map(|_| DirectCommands::default())
-                .collect(),
-            replies: (0..layout.cores).map(|_| Replies::default()).collect(),
+            reads: PerCore::new(layout.cores),
+            replies: PerCore::new(layout.cores),
             costs: CostObservers::new(shared.next_command_log_ids),
             acl_log_len_max: 0,
             acl_log: shared.acl_log,
@@ -296,32 +295,25 @@ impl Outboxes {
         // Send pub/sub messages before any reply. A client may publish again as soon as it has its reply, and that
         // message must not overtake these.
         self.pubsub.send_to_cores(&mut self.mailbox);
-        for core in 0..self.layout.cores {
-            // Lines for this core's monitors stay queued until its next iteration.
+        let mesh = &mut self.mailbox.mesh;
+        // Lines for this core's monitors stay queued until its next iteration.
+        for core in self.monitors.cores_with_monitors().iter() {
             if core != self.core
                 && let Some(lines) = self.monitors.take(core)
             {
-                self.mailbox.mesh.send(core, Message::MonitorLines(lines));
+                mesh.send(core, Message::MonitorLines(lines));
             }
         }
-        for core in 0..self.layout.cores {
-            if !self.reads[core].callers.is_empty() {
-                let reads = std::mem::take(&mut self.reads[core]);
-                counters.core_commands_sent += reads.callers.len() as u64;
-                self.mailbox.mesh.send(core, Message::Reads(reads.into()));
-            }
-            if !self.replies[core].callers.is_empty() || !self.replies[core].zero_copy.is_empty() {
-                let replies = std::mem::take(&mut self.replies[core]);
-                self.mailbox
-                    .mesh
-                    .send(core, Message::Replies(replies.into()));
-            }
-            // Send invalidations after the replies, so that a client that changes a tracked key gets the reply and the
-            // invalidation together.
-            if core != self.core {
-                self.tracking.send_to(core, &mut self.mailbox);
-            }
+        for (core, reads) in self.reads.drain() {
+            counters.core_commands_sent += reads.callers.len() as u64;
+            mesh.send(core, Message::Reads(reads.into()));
         }
+        for (core, replies) in self.replies.drain() {
+            mesh.send(core, Message::Replies(replies.into()));
+        }
+        // Send invalidations after the replies, so that a client that changes a tracked key gets the reply and the
+        // invalidation together.
+        self.tracking.send_to_cores(&mut self.mailbox);
         self.mailbox.mesh.flush();
         self.pubsub.mark_sent_to_cores();
     }
@@ -442,7 +434,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         if caller.client == INTERNAL_CLIENT {
             return;
         }
-        let Some(replies) = self.outbox.replies.get_mut(origin) else {
+        let Some(replies) = self.outbox.replies.try_add_to(origin) else {
             return self.outbox.reply_to_proxied_request(caller, write);
         };
         let before = replies.bytes.len();
@@ -459,7 +451,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
                     .iteration_budget
                     .charge_reply(client.complete_request_zero_copy(caller, value));
             }
-        } else if let Some(replies) = self.outbox.replies.get_mut(origin) {
+        } else if let Some(replies) = self.outbox.replies.try_add_to(origin) {
             replies.zero_copy.push((*caller, value.clone()));
         } else {
             self.reply(origin, caller, &mut |out| encode_bulk(value, out));
@@ -531,7 +523,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     fn on_waiter_served(&mut self, origin: usize, caller: &Caller, index: u64) {
         if origin != self.outbox.core {
             // A client of another node has no reply buffer here: it gets the index together with its proxied reply.
-            if let Some(replies) = self.outbox.replies.get_mut(origin) {
+            if let Some(replies) = self.outbox.replies.try_add_to(origin) {
                 replies.write_indexes.push((caller.client, index));
             }
         } else if let Some(client) = self.clients.client(caller.client) {
@@ -545,18 +537,22 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             .respond(core, request_id, CoreResponse::Count(count));
     }
 
+    /// A key's notifications must precede those that the key's next shard sends, and the replies that it sends.
+    fn before_keys_move(&mut self) {
+        self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
+        if self.outbox.events.filter().has(EventKind::Notification) {
+            self.outbox.send_events();
+        }
+    }
+
     fn send(&mut self, shard: usize, message: ShardMessage) {
-        let moves_keys = matches!(
-            message,
-            ShardMessage::Lend { .. } | ShardMessage::Return { .. }
-        );
-        if moves_keys || matches!(message, ShardMessage::SubrequestResults(_)) {
-            // Pub/sub messages must precede the client replies that these lead to (see `Outboxes::flush`), and a key's
-            // notifications must precede those that the key's next shard sends.
-            self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox);
-            if moves_keys && self.outbox.events.filter().has(EventKind::Notification) {
-                self.outbox.send_events();
+        match message {
+            ShardMessage::Lend { .. } | ShardMessage::Return { .. } => self.before_keys_move(),
+            // Pub/sub messages must precede the client replies that this leads to (see `Outboxes::flush`).
+            ShardMessage::SubrequestResults(_) => {
+                self.outbox.pubsub.send_to_cores(&mut self.outbox.mailbox)
             }
+            _ => {}
         }
         let core = self.outbox.layout.core_of(shard);
         self.outbox.send(core, Message::Shard(message));

@@ -198,6 +198,8 @@ pub struct CoreReport {
     pub expiry_index_bytes: u64,
     pub dirty_key_bytes: u64,
     pub writes_in_flight_bytes: u64,
+    pub pubsub_in_flight_bytes: u64,
+    pub change_feed_queued_bytes: u64,
     /// The process's memory use, sampled before this report allocated any.
     pub used_bytes: u64,
     /// The memory of the clients' connections, and of the replicas'.
@@ -344,6 +346,11 @@ pub enum Continuation {
 }
 
 impl ScatterGather {
+    /// Whether a request of another core needs this core's keyspace.
+    pub(in crate::node) fn awaits_keyspace(&self) -> bool {
+        !self.postponed_requests.is_empty() || !self.scans.is_empty()
+    }
+
     /// Sends each core its request, and returns the id of the new [`Gather`]. The final reply goes to request `seq` of
     /// `client`.
     pub fn scatter(

@@ -16,8 +16,9 @@ use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::script_watch::ScriptWatch;
 use crate::psync::HasReplicas;
 use crate::rt::Backend;
-use crate::shard::Fences;
+use crate::shard::RouterLinks;
 
+use super::freshness::Freshness;
 use super::user_source::UserFile;
 
 /// Which cores have subscribers or tracking clients, whether there are Redis replicas, and other node-wide state.
@@ -37,8 +38,8 @@ pub struct SharedState {
     pub memory: MemoryUsage,
     /// Statistics for partitioning: shard sizes, and commands that splitting the Raft group would affect.
     pub usage: PartitioningStats,
-    /// For each shard, how far it must have applied the committed writes before it may serve a read directly.
-    pub fences: Fences,
+    pub router_links: RouterLinks,
+    pub freshness: Freshness,
     pub backend: Backend,
     /// The id of the next entry of each command log.
     pub next_command_log_ids: Arc<[AtomicU64; CommandLogKind::ALL.len()]>,
@@ -66,7 +67,8 @@ impl SharedState {
             has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),
             usage: PartitioningStats::default(),
-            fences: Fences::new(cores),
+            router_links: RouterLinks::new(cores),
+            freshness: Freshness::default(),
             backend: Backend::default(),
         }
     }

@@ -25,8 +25,10 @@ use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::NodeStatus;
 use crate::node::request::waiting::retry_deferred_unblocks;
+use crate::rt::waste;
 use crate::shard::{
-    BatchOrigin, Caller, Delivery, Host, REMOTE_ORIGIN_CORE, Shard, ShardMessage, UnblockReason,
+    BatchOrigin, Caller, Delivery, Host, REMOTE_ORIGIN_CORE, Recipients, Shard, ShardMessage,
+    UnblockReason,
 };
 
 impl Engine {
@@ -41,9 +43,13 @@ impl Engine {
             did_work = true;
             self.run_reads(from, &reads, clients);
         }
+        let fresh_as_of_ms = self.freshness.published_ms();
         // The bound ends the loop even if other cores keep sending.
         for _ in 0..self.outbox.mailbox.mesh.backlog_max() {
             let Some((from, message)) = self.outbox.mailbox.mesh.receive() else {
+                if !self.has_apply_backlog() {
+                    self.freshness.on_applied(fresh_as_of_ms);
+                }
                 break;
             };
             did_work = true;
@@ -68,9 +74,7 @@ impl Engine {
         self.poll_catalog();
         self.poll_users(clients);
         self.redirect_moved_waiters(clients);
-        if self.startup.is_recovering
-            && self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0)
-        {
+        if self.startup.is_recovering && !self.has_apply_backlog() {
             did_work = true;
             self.startup.is_recovering = false;
             self.outbox
@@ -183,29 +187,13 @@ impl Engine {
         };
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
+                self.publish_freshness(sequencer.fresh_as_of_ms());
                 did_work |= self.announce_progress();
                 break;
             };
             did_work = true;
             match &outgoing {
-                Outgoing::Deliver(delivery) => {
-                    let routing = self.plan_options();
-                    let mut shards = self.router.publish(delivery, routing);
-                    if (self.has_change_feed || self.outbox.psync.is_active())
-                        && !delivery.payload.is_empty()
-                    {
-                        shards = ShardSet::all(self.layout.shards);
-                    }
-                    for shard in shards.iter() {
-                        let core = self.layout.core_of(shard);
-                        if core != self.core {
-                            self.outbox
-                                .mailbox
-                                .mesh
-                                .send(core, Message::from(&outgoing));
-                        }
-                    }
-                }
+                Outgoing::Deliver(delivery) => self.send_to_other_shards(delivery),
                 Outgoing::FailBatch(batch, reason) if batch.core == REMOTE_ORIGIN_CORE => {
                     sequencer.on_proxied_batch_rejected(batch, reason);
                     continue;
@@ -239,6 +227,47 @@ impl Engine {
             self.handle_message(self.core, Message::from(&outgoing), clients);
         }
         did_work
+    }
+
+    /// Sends `delivery` to the shards on other cores that need it.
+    #[inline]
+    fn send_to_other_shards(&mut self, delivery: &Arc<Delivery>) {
+        let Recipients {
+            mut with_work,
+            quiet,
+        } = self.router.publish(delivery, self.plan_options());
+        if !delivery.payload.is_empty() || delivery.snapshot_to_install.is_some() {
+            if with_work.is_empty() {
+                // Only a shard's report advances the change feed and the stream for Redis replicas.
+                with_work.insert(0);
+            }
+            for routed in &self.routed_indexes {
+                routed.record(delivery.index, with_work);
+            }
+        }
+        let (mesh, layout, own) = (&mut self.outbox.mailbox.mesh, self.layout, self.core);
+        let other_cores = |shards: ShardSet| {
+            let cores = shards.iter().map(move |shard| layout.core_of(shard));
+            cores.filter(move |core| *core != own)
+        };
+        for core in other_cores(with_work) {
+            mesh.send(core, Message::Deliver(delivery.clone()));
+        }
+        if !quiet.is_empty() {
+            for core in other_cores(quiet) {
+                mesh.send_without_waking(core, Message::Deliver(delivery.clone()));
+            }
+            other_cores(self.router.shards_to_wake(quiet)).for_each(|core| mesh.wake(core));
+        }
+    }
+
+    /// Call it only once the sequencer's output is drained.
+    #[inline]
+    fn publish_freshness(&mut self, fresh_as_of_ms: u64) {
+        if fresh_as_of_ms != self.freshness.published_ms() {
+            self.router.raise_all_fences();
+            self.freshness.publish(fresh_as_of_ms);
+        }
     }
 
     /// Notifies the shards when the log replay has ended, and when this node has caught up. Returns whether it did.
@@ -450,7 +479,7 @@ impl Engine {
             change_buffer.set_group_and_generation(catalog.group_id(), catalog.generation());
             change_buffer.report_applied(shard.applied_index());
         }
-        if self.shard.as_ref().is_none_or(|shard| shard.backlog() == 0) {
+        if !self.has_apply_backlog() {
             self.writes.on_applied();
         }
     }
@@ -615,6 +644,31 @@ impl Engine {
                 }
                 client.release_held_reply(caller.seq, error);
             }
+        }
+    }
+
+    /// Takes the shard's keyspace back if it is parked. Called at the start of an iteration.
+    #[inline]
+    pub(super) fn take_parked_keyspace(&mut self, clients: &mut impl Clients) {
+        if let Some(message) = self.shard.as_ref().and_then(Shard::take_parked_keyspace) {
+            self.handle_message(self.core, Message::Shard(message), clients);
+        }
+    }
+
+    /// Makes sure that the shard's keyspace does not stay parked while work waits for it, as the tick's does with
+    /// `is_tick`.
+    #[inline]
+    pub(super) fn claim_keyspace(&mut self, is_tick: bool) {
+        let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_keyspace_lent()) else {
+            return;
+        };
+        let is_needed = is_tick
+            || self.deferred.victim_search.is_some()
+            || self.deferred.expiry.is_due() && self.may_expire_keys()
+            || self.scatter_gather.awaits_keyspace()
+            || waste::urgent_excess_bytes() > 0;
+        if let Some(message) = shard.claim_keyspace(is_needed) {
+            self.outbox.send(self.core, Message::Shard(message));
         }
     }
 

@@ -100,6 +100,7 @@ impl EventLoop {
     pub async fn iterate(&mut self, core: &mut impl CoreIo) -> io::Result<IterationOutcome> {
         core.engine().start_iteration();
         let now_ms = core.engine().now_ms();
+        core.with_clients(Engine::take_parked_keyspace);
         core.on_completions();
         let mut is_busy = core.with_clients(|engine, clients| self.run_steps(engine, clients));
         is_busy |= core.resume_clients();

@@ -17,7 +17,7 @@ use crate::node::core::message::Message;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
-use crate::rt::{allocator, memory};
+use crate::rt::{allocator, memory, waste};
 use crate::shard::{Caller, Shard};
 
 /// The longest defragmentation slice after a short iteration, whose replies may wait for it.
@@ -25,6 +25,14 @@ const DEFRAG_SLICE_PER_ITERATION: Duration = Duration::from_micros(100);
 
 /// The longest defragmentation slice of a tick, which also runs on an idle core.
 pub(super) const DEFRAG_SLICE_PER_TICK: Duration = Duration::from_millis(1);
+
+/// Allocations are moved out of pages that are at most this many percent used.
+const SPARSE_PAGE_PERCENT: usize = 80;
+
+/// While resident memory exceeds `maxmemory` ([`waste`]): the share of the time that defragmentation may take, and the
+/// use of the pages that it empties. Eviction thins all pages alike, so few are sparse before much is wasted.
+const URGENT_DEFRAG_CPU_PERCENT: u32 = 99;
+const URGENT_SPARSE_PAGE_PERCENT: usize = 95;
 
 impl Engine {
     /// On the Raft core: asks the shards for eviction candidates if memory is short. Called once per iteration.
@@ -53,7 +61,9 @@ impl Engine {
     /// Defragments the keyspace for up to `slice_max`, if fragmentation wastes too much memory.
     #[inline]
     pub(super) fn defragment(&mut self, slice_max: Duration) {
-        let wasted = memory::fragmented_bytes();
+        let excess = waste::urgent_excess_bytes();
+        let wasted = memory::fragmented_bytes().max(excess);
+        let state = &mut self.deferred.defrag;
         if let Some(defrag) = self.active_defrag
             && wasted > defrag.ignore_bytes
             && wasted > memory::used_bytes() / 100 * defrag.threshold_percent
@@ -62,12 +72,34 @@ impl Engine {
             // `maxmemory`, though, waiting would cost keys.
             && (!shard.is_writing_snapshot() || self.status.degraded.memory_limit_bytes > 0)
         {
-            let percent = defrag.cpu_percent;
-            shard.compact(CompactionPace { slice_max, percent });
-            let since_ms = self.deferred.defrag_since_ms.unwrap_or(self.now_ms);
-            self.deferred.defrag_since_ms = shard.compaction().is_in_pass().then_some(since_ms);
+            if std::mem::replace(&mut state.round, waste::round()) != state.round {
+                allocator::trim_current_pages();
+                match waste::must_writes_wait() {
+                    true => shard.compaction().resume(),
+                    false => shard.compaction().shorten_pause(),
+                }
+            }
+            let (percent, sparse_percent) = match excess {
+                0 => (defrag.cpu_percent, SPARSE_PAGE_PERCENT),
+                _ => (URGENT_DEFRAG_CPU_PERCENT, URGENT_SPARSE_PAGE_PERCENT),
+            };
+            let pace = CompactionPace {
+                slice_max,
+                percent,
+                // Emptying pages moves more bytes than it frees.
+                moved_bytes_min: waste::reclaimable_excess_bytes() as usize
+                    / self.layout.shards
+                    / 2,
+            };
+            let wants_more = shard.compact(pace, sparse_percent);
+            state.is_urgent = wants_more && excess > 0;
+            if state.is_urgent {
+                waste::on_urgent_slice();
+            }
+            let since_ms = state.since_ms.unwrap_or(self.now_ms);
+            state.since_ms = shard.compaction().is_in_pass().then_some(since_ms);
         } else {
-            self.deferred.defrag_since_ms = None;
+            (state.since_ms, state.is_urgent) = (None, false);
         }
     }
 
@@ -119,9 +151,7 @@ impl Engine {
     /// command. It must run now, because the next such command may borrow the keyspace again at once.
     pub(super) fn run_postponed_maintenance(&mut self) {
         self.publish_memory_usage();
-        if let Some(search) = self.deferred.victim_search.take() {
-            self.find_victims(search);
-        }
+        self.resume_victim_search();
         self.expire_replicated_keys();
         self.redeliver_overdue_pops();
         self.poll_slot_scan();
@@ -129,10 +159,19 @@ impl Engine {
         self.defragment_after_commands();
     }
 
+    #[inline]
+    pub(super) fn resume_victim_search(&mut self) {
+        if let Some(search) = self.deferred.victim_search.take() {
+            self.find_victims(search);
+        }
+    }
+
     /// Chooses eviction candidates, and sends them to the Raft core.
     pub(super) fn find_victims(&mut self, search: VictimSearch) {
-        if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {
-            // The Raft core starts no other search until every shard that it asked has responded.
+        // The Raft core starts no other search until every shard that it asked has responded. While a checkpoint holds
+        // up a shard, its earlier evictions are not applied, and the Raft core would repeat them with other keys.
+        let must_wait = |shard: &Shard| shard.is_keyspace_lent() || shard.waits_for_snapshot();
+        if self.shard.as_ref().is_some_and(must_wait) {
             self.deferred.victim_search = Some(search);
             return;
         }
@@ -221,14 +260,17 @@ impl Engine {
         self.expire_replicated_keys() | is_busy
     }
 
+    /// Only the leader expires keys, by its own clock. While the cluster replicates from an external server
+    /// (`REPLICAOF`), that server expires them instead.
+    pub(super) fn may_expire_keys(&self) -> bool {
+        self.startup.is_serving
+            && !self.catalog.has_active_source()
+            && self.is_leader_with_quorum()
+            && !self.is_paused()
+    }
+
     fn expire_replicated_keys(&mut self) -> bool {
-        // Only the leader expires keys, by its own clock. While the cluster replicates from an external server
-        // (`REPLICAOF`), that server expires them instead.
-        let is_allowed = self.deferred.expiry.is_due()
-            && self.startup.is_serving
-            && !self.catalog.has_active_source();
-        if !is_allowed || !self.is_leader_with_quorum() || !self.has_capacity() || self.is_paused()
-        {
+        if !self.deferred.expiry.is_due() || !self.may_expire_keys() || !self.has_capacity() {
             return false;
         }
         if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {

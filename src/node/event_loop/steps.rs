@@ -59,7 +59,6 @@ impl Engine {
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample(self.layout.cores);
-            allocator::purge_if_over(self.memory_limit_bytes());
             allocator::adjust_huge_pages(self.config.allows_huge_pages());
             raft.tick(self.config.checkpoint_log_bytes());
             raft.track_outages(&self.catalog);
@@ -87,6 +86,7 @@ impl Engine {
         self.report_reads_to_leader();
         self.tick_pops();
         self.metrics.request_latencies.tick();
+        self.claim_keyspace(true);
         self.trim_side_structures();
         self.time_memory_excess();
         self.defragment(DEFRAG_SLICE_PER_TICK);
@@ -170,6 +170,11 @@ impl Engine {
                 .psync
                 .send_changes(shard, &mut self.outbox.mailbox);
         }
+        if self.raft.is_some() {
+            let (limit_bytes, cores) = (self.memory_limit_bytes(), self.layout.cores);
+            self.deferred.waste_monitor.poll(limit_bytes, cores);
+        }
+        self.resume_victim_search();
         self.poll_eviction();
         let proposed = self.raft.as_ref().is_some_and(RaftCore::flush_proposals);
         self.broadcast_status();
@@ -180,6 +185,7 @@ impl Engine {
         if self.eventual.is_enabled() {
             self.eventual.flush(&mut self.outbox.mailbox);
         }
+        self.claim_keyspace(false);
         self.outbox.flush(&mut self.metrics.counters);
         self.defragment_after_commands();
         proposed
@@ -211,6 +217,7 @@ impl Engine {
         self.outbox.mailbox.mesh.has_messages()
             || !self.outbox.mailbox.to_self.is_empty()
             || !self.deferred.reads.is_empty()
+            || self.deferred.defrag.is_urgent
             || !self.outbox.routing.forwards.is_empty()
             || self.eventual.has_commands()
             || self.raft.is_some() && self.outbox.mailbox.mesh.has_lagging_receiver()

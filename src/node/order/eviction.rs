@@ -11,7 +11,8 @@
 //!   because clients may have accessed them since their selection.
 //! - An iteration of the event loop starts one search, and more only to make room for its own writes. So a large
 //!   excess, as after `maxmemory` is lowered, is evicted between requests.
-//! - Writes wait while the usage rises above the limit faster than eviction lowers it.
+//! - Writes wait while the usage rises above the limit faster than eviction lowers it, and while they fragment memory
+//!   faster than it is reclaimed (`rt/waste.rs`).
 //!
 //! Outside this module: how a shard selects candidates (`keyspace::Victim`), and which memory limit applies
 //! (`raft_core`).
@@ -27,7 +28,7 @@ use crate::base::limits::{
 use crate::base::slot::slot_of;
 use crate::command::{EVICT_ID, mutation};
 use crate::data::keyspace::{Victim, VictimSearch, Victims};
-use crate::rt::memory;
+use crate::rt::{memory, waste};
 
 use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;
@@ -47,8 +48,8 @@ const HOLD_RISE_DIVISOR: u64 = 32;
 /// An estimate of the memory that a byte of writes takes.
 const MEMORY_PER_ENTRY_BYTE: u64 = 2;
 
-/// Fragmentation up to 1/16 of the memory limit is not counted as usage.
-const FRAGMENTATION_IGNORED_DIVISOR: u64 = 16;
+/// Fragmentation up to 1/8 of the memory limit is not counted as usage. Defragmentation keeps it below that if it can.
+const FRAGMENTATION_IGNORED_DIVISOR: u64 = 8;
 
 /// The fragmentation that is counted as usage is capped at 1/4 of the memory limit.
 const FRAGMENTATION_CAP_DIVISOR: u64 = 4;
@@ -145,6 +146,10 @@ impl Eviction {
         if over > 0 {
             return over.min(incoming + limit / EVICTION_PER_ENTRY_DIVISOR);
         }
+        // Evicting for fragmentation that is about to be removed would only thin the pages further.
+        if waste::urgent_excess_bytes() > 0 {
+            return 0;
+        }
         let fragmented = memory::fragmented_bytes().saturating_sub(
             FRAGMENTATION_IGNORED_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR),
         );
@@ -172,7 +177,7 @@ impl Eviction {
         USAGE_RISE_BYTES_MAX.max(self.limit_bytes / HOLD_RISE_DIVISOR)
     }
 
-    /// Whether the next entry must take no writes, because eviction has fallen behind them.
+    /// Whether the next entry must take no writes, because eviction or defragmentation has fallen behind them.
     #[inline]
     pub fn should_hold_writes(&mut self, now_ms: u64) -> bool {
         let can_evict = self.is_eviction_allowed && self.last_empty_search_at_ms.is_none();
@@ -181,7 +186,8 @@ impl Eviction {
             self.limit_bytes > 0 && self.usage.bytes() > lowest.max(self.limit_bytes) + rise_max
         });
         let since_ms = self.holding_since_ms.unwrap_or(now_ms);
-        let holds = can_evict && is_behind && now_ms < since_ms + EVICTION_HOLD_MS_MAX;
+        let holds = (can_evict && is_behind || waste::must_writes_wait())
+            && now_ms < since_ms + EVICTION_HOLD_MS_MAX;
         self.holding_since_ms = holds.then_some(since_ms);
         holds
     }

@@ -374,11 +374,15 @@ impl Sequencer {
         self.state.borrow().applied.position
     }
 
-    /// Returns the last polled Raft status, and the monotonic time at which this node was last known to be up to date
-    /// (0 if never): every entry that was committed before that time has been delivered.
-    pub fn raft_status(&self) -> (RaftStatus, u64) {
-        let state = self.state.borrow();
-        (state.raft_status, state.read_rounds.fresh_as_of_ms())
+    /// The last polled Raft status.
+    pub fn raft_status(&self) -> RaftStatus {
+        self.state.borrow().raft_status
+    }
+
+    /// The monotonic time at which this node was last known to be up to date (0 if never): every entry that was
+    /// committed before that time is in the output.
+    pub fn fresh_as_of_ms(&self) -> u64 {
+        self.state.borrow().read_rounds.fresh_as_of_ms()
     }
 
     pub fn counts(&self) -> SequencerCounts {

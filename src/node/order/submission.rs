@@ -3,7 +3,9 @@
 use crate::base::clock;
 use crate::client::INTERNAL_CLIENT;
 use crate::net::resp::Protocol;
-use crate::shard::{BatchOrigin, Caller, OnLock, POP_TRACKER_CLIENT, Plan, PlanOptions};
+use crate::shard::{
+    BatchOrigin, Caller, IsConfined, OnLock, POP_TRACKER_CLIENT, Plan, PlanOptions,
+};
 
 use super::entry::RESERVED_HEADER_BYTES;
 
@@ -40,13 +42,14 @@ impl Submission {
     }
 
     /// Computes which shard runs each command, to take that work off the core that runs Raft.
-    pub fn plan(&mut self, routing: PlanOptions) {
+    pub fn plan(&mut self, routing: PlanOptions, is_confined: IsConfined<'_>) {
         if routing.layout.shards > 1 {
             let commands = self
                 .commands
                 .get(RESERVED_HEADER_BYTES..)
                 .unwrap_or_default();
-            self.local.plan = Some(Box::new(Plan::new(commands, Some(&self.local), routing)));
+            let plan = Plan::new(commands, Some(&self.local), routing, is_confined);
+            self.local.plan = Some(Box::new(plan));
         }
     }
 

@@ -59,7 +59,7 @@ impl RaftCore {
         if percent < SPLIT_ADVICE_MEMORY_PERCENT / 2 {
             self.memory_limits.has_advised_split.set(false);
         }
-        let is_leader = matches!(self.sequencer.raft_status().0.role, RaftRole::Leader { .. });
+        let is_leader = matches!(self.sequencer.raft_status().role, RaftRole::Leader { .. });
         let grows = catalog.eviction().policy.is_none() && !catalog.has_unowned_keys();
         if percent >= SPLIT_ADVICE_MEMORY_PERCENT
             && is_leader
@@ -124,7 +124,7 @@ impl RaftCore {
             change.set_node_memory_limit(state.node_id, local_bytes);
         }
         self.report_script_memory(catalog, &mut change);
-        if self.sequencer.raft_status().0.is_active_leader() {
+        if self.sequencer.raft_status().is_active_leader() {
             let is_member = |node| state.members.iter().any(|peer| peer.member.id == node);
             for (node, _) in catalog.memory_limits() {
                 if !is_member(node) {

@@ -69,7 +69,7 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    ALL_VOTERS_TIMEOUT_MS, LOG_CACHE_BYTES_MAX, LOG_CACHE_BYTES_MIN, WITNESS_LOG_BYTES,
+    ALL_VOTERS_TIMEOUT_MS, LOG_CACHE_SHARE, STANDALONE_LOG_CACHE_SHARE, WITNESS_LOG_BYTES,
 };
 use crate::base::metrics::PersistenceInfo;
 use crate::command::lua;
@@ -88,7 +88,7 @@ use crate::rt;
 use crate::storage::log::{Log, Position};
 
 use super::cluster::acks::{AckRequirement, AckTarget, AckWaiters};
-use super::raft_status::{Degradation, NodeStatus, Proposer, RaftRole, RaftStatus, StatusChange};
+use super::raft_status::{Degradation, NodeStatus, Proposer, RaftRole, RaftStatus};
 
 use catalog::CatalogProposer;
 use degraded::NodeHealth;
@@ -131,8 +131,6 @@ pub struct RaftCore {
     pub timers: Rc<StageTimers>,
     /// The number of shards that are still applying the replayed log.
     pub shards_recovering: Cell<usize>,
-    /// The value of `NodeStatus::fresh_as_of_ms` that was last broadcast to the other cores.
-    pub last_broadcast_fresh_as_of_ms: Cell<u64>,
     /// Overrides the cluster id as the replication id in `INFO`.
     pub replication_id: Cell<Option<u64>>,
     pub step_down: StepDown,
@@ -250,7 +248,7 @@ impl RaftCore {
         self.sequencer
             .check_timeouts(self.degraded_reason(), are_votes_withheld);
         self.log.set_cache_limit(self.log_cache_limit_bytes());
-        self.acks.check_voters(self.sequencer.raft_status().0);
+        self.acks.check_voters(self.sequencer.raft_status());
         self.log_cluster_events();
         if let Some(cluster) = &self.cluster {
             cluster.rpc.relay.tick();
@@ -267,15 +265,12 @@ impl RaftCore {
 
     /// How many bytes of the log's tail are cached in memory.
     fn log_cache_limit_bytes(&self) -> usize {
-        let is_standalone = self.sequencer.raft_status().0.role == RaftRole::Standalone;
-        let share = match self.memory_limits.limit().0 {
-            0 => usize::MAX,
-            limit => (limit / 16) as usize,
+        let is_standalone = self.sequencer.raft_status().role == RaftRole::Standalone;
+        let share = match is_standalone {
+            true => STANDALONE_LOG_CACHE_SHARE,
+            false => LOG_CACHE_SHARE,
         };
-        match is_standalone {
-            true => LOG_CACHE_BYTES_MIN,
-            false => share.clamp(LOG_CACHE_BYTES_MIN, LOG_CACHE_BYTES_MAX),
-        }
+        share.of(self.memory_limits.limit().0)
     }
 
     /// The pub/sub relay to other nodes, if this node has a peer port.
@@ -289,9 +284,9 @@ impl RaftCore {
         self.shards_recovering.get() == 0
     }
 
-    /// Brings `status` up to date, and returns how it changed.
-    pub fn refresh_status(&self, status: &mut NodeStatus) -> StatusChange {
-        let (raft_status, fresh_ms) = self.sequencer.raft_status();
+    /// Brings `status` up to date, and returns whether it changed.
+    pub fn refresh_status(&self, status: &mut NodeStatus) -> bool {
+        let raft_status = self.sequencer.raft_status();
         let voters_missing = self.acks.has_unreachable_voter();
         let is_memory_full = match raft_status.is_active_leader() {
             true => self.sequencer.is_memory_full(),
@@ -311,7 +306,7 @@ impl RaftCore {
                 .as_ref()
                 .is_some_and(|cluster| cluster.is_removed.get()),
         };
-        status.update(raft_status, fresh_ms, degradation, |leader| {
+        status.update(raft_status, degradation, |leader| {
             let address = self.group.address_of(leader)?;
             Some(address.client().into())
         })

@@ -153,7 +153,7 @@ impl RaftCore {
             .groups
             .as_ref()
             .is_some_and(|groups| groups.splits.is_splitting());
-        if is_splitting || !self.sequencer.raft_status().0.is_active_leader() {
+        if is_splitting || !self.sequencer.raft_status().is_active_leader() {
             return;
         }
         match &self.cluster {

@@ -292,7 +292,6 @@ pub async fn start_raft_with_storage(
         log_backend: storage.log_backend,
         timers,
         shards_recovering: Cell::new(layout.shards),
-        last_broadcast_fresh_as_of_ms: Cell::new(0),
         disk_space: DiskSpace::default(),
         step_down: StepDown::default(),
         surveys: SurveyCollector::default(),

@@ -420,6 +420,11 @@ fn add_gauges(snapshot: &mut MetricsSnapshot, report: &CoreReport) {
     memory.expiry_index_bytes += report.expiry_index_bytes;
     memory.dirty_key_bytes += report.dirty_key_bytes;
     memory.writes_in_flight_bytes += report.writes_in_flight_bytes;
+    memory.pubsub_in_flight_bytes += report.pubsub_in_flight_bytes;
+    // All shards report the same queue.
+    memory.change_feed_queued_bytes = memory
+        .change_feed_queued_bytes
+        .max(report.change_feed_queued_bytes);
     memory.tracking_bytes += report.tracking.bytes as u64;
     memory.clients_bytes += report.clients_bytes;
     memory.replicas_bytes += report.replicas_bytes;

@@ -161,7 +161,7 @@ impl Engine {
             local.defer_read_until_fence(self.core, caller, bytes, now_ms);
             return Flow::Continue;
         }
-        let reads = &mut self.outbox.reads[core];
+        let reads = self.outbox.reads.add_to(core);
         encode_client_command(client, &self.catalog, &mut reads.commands, command, args);
         reads.callers.push(caller);
         Flow::Continue
@@ -198,7 +198,9 @@ impl Engine {
             _ if self.status.degraded.is_quarantined => false,
             Consistency::Stale => true,
             Consistency::Bounded(ms) => {
-                let fresh_ms = self.status.fresh_as_of_ms;
+                let has_backlog =
+                    || self.outbox.mailbox.mesh.has_messages() || self.has_apply_backlog();
+                let fresh_ms = self.freshness.as_of_ms(has_backlog);
                 fresh_ms > 0 && clock::monotonic_ms().saturating_sub(fresh_ms) <= u64::from(ms)
             }
             Consistency::Leader => matches!(role, RaftRole::Leader { .. }),

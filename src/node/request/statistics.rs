@@ -85,7 +85,8 @@ impl Engine {
             rates: self.rates.per_second(),
             defrag_ms: self
                 .deferred
-                .defrag_since_ms
+                .defrag
+                .since_ms
                 .map(|since_ms| self.now_ms.saturating_sub(since_ms)),
             memory_excess_ms: self
                 .deferred
@@ -148,6 +149,9 @@ impl Engine {
             }
         }
         report.writes_in_flight_bytes = self.writes.in_flight_bytes() as u64;
+        report.pubsub_in_flight_bytes = self.outbox.pubsub.in_flight_bytes() as u64;
+        let change_buffer = self.outbox.change_buffer.as_ref();
+        report.change_feed_queued_bytes = change_buffer.map_or(0, |one| one.queued_bytes() as u64);
         report.eventual = self.eventual.stats();
         report.eventual_sync_info_fields = self.eventual.sync_info_fields();
         report.subscriptions = self.outbox.pubsub.stats();

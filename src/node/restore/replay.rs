@@ -21,7 +21,7 @@ use crate::node::cluster::digests::{DigestSample, Mark, OwnSamples};
 use crate::node::order::entry;
 use crate::rt;
 use crate::shard::{
-    Caller, DeliveredBatch, Delivery, Fences, Host, PlanOptions, Router, Shard, ShardMessage,
+    Caller, DeliveredBatch, Delivery, Host, PlanOptions, Router, RouterLinks, Shard, ShardMessage,
     WaiterId,
 };
 
@@ -76,7 +76,7 @@ impl Replay {
             blocks_in_flight: vec![0; shards],
             next_block: vec![Vec::new(); shards],
             next_block_bytes: 0,
-            router: Router::new(shards, Fences::new(shards)),
+            router: Router::new(shards, RouterLinks::new(shards)),
             shard_digests,
             samples: OwnSamples::new(shards, None),
             last_delivery_id: 0,
@@ -158,7 +158,7 @@ impl Replay {
             layout: Layout::new(self.inputs.len(), false),
             keeps_change_order: false,
         };
-        for shard in self.router.publish(&delivery, options).iter() {
+        for shard in self.router.publish(&delivery, options).all().iter() {
             self.next_block[shard].push(delivery.clone());
         }
         if self.next_block_bytes >= ARCHIVE_BLOCK_BYTES {

@@ -15,7 +15,7 @@ use crate::command::group_split::{ALLOW_KEY_DROP_ID, RELEASE_SLOTS_ID};
 use crate::command::session::WatchedKey;
 use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
 use crate::command::{ONCE_ID, Once, OnceSender, check_supports_once};
-use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation};
+use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation, resolve};
 use crate::data::keyspace::{DigestRequest, ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
@@ -62,7 +62,7 @@ const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// Generates a scenario and runs it on the reference shard, which supplies the versions of watched keys.
 pub(super) struct Generator {
-    rng: Rng,
+    pub(super) rng: Rng,
     pub(super) scenario: Scenario,
     pub(super) reference: Shard,
     replies: Replies,
@@ -78,7 +78,7 @@ pub(super) struct Generator {
     watched: Vec<(u64, WatchedKey)>,
     batches: Vec<DeliveredBatch>,
     pub(super) payload: Vec<u8>,
-    batch_origin: BatchOrigin,
+    pub(super) batch_origin: BatchOrigin,
 }
 
 impl Generator {
@@ -206,7 +206,7 @@ impl Generator {
             3 => self.flush(),
             4 => self.list_keys(),
             5 => self.watch(),
-            6..=8 => self.transaction(),
+            6..=8 => self.transaction(Self::random_queued_command),
             9 => {
                 let keys: Vec<String> = (0..ATOMIC_KEY_COUNT).map(atomic_key).collect();
                 self.push(ATOMIC_KEYS_DB, &words(&format!("MGET {}", keys.join(" "))));
@@ -232,7 +232,7 @@ impl Generator {
         }
     }
 
-    fn write_atomic_keys(&mut self) {
+    pub(super) fn write_atomic_keys(&mut self) {
         if self.rng.below(2) == 0 && self.atomic_keys_state.is_multiple_of(2) {
             self.atomic_keys_state += 1;
             self.push(ATOMIC_KEYS_DB, &words("FLUSHDB"));
@@ -282,7 +282,7 @@ impl Generator {
         self.scenario.checks.insert(number, ReplyCheck::AllKeys);
     }
 
-    fn watch(&mut self) {
+    pub(super) fn watch(&mut self) {
         let key = ["a", "b", "c", "ab", "abc"][self.rng.below(5)];
         let number = self.next_command_number();
         let watched = WatchedKey {
@@ -301,19 +301,23 @@ impl Generator {
         self.watched.push((number, watched));
     }
 
-    fn transaction(&mut self) {
+    fn random_queued_command(&mut self) -> Vec<String> {
+        match self.rng.below(12) {
+            0 => words("DBSIZE"),
+            1 => words("KEYS *"),
+            2 if self.may_flush => words("FLUSHDB"),
+            _ => self.random_command(),
+        }
+    }
+
+    pub(super) fn transaction(&mut self, next_command: fn(&mut Self) -> Vec<String>) {
         let db = self.rng.below(2) as u8;
         let (mut writes, mut supports_once) = (false, true);
         let mut checks = Vec::new();
         let mut queued = Vec::new();
         for _ in 0..1 + self.rng.below(5) {
-            let words = match self.rng.below(12) {
-                0 => words("DBSIZE"),
-                1 => words("KEYS *"),
-                2 if self.may_flush => words("FLUSHDB"),
-                _ => self.random_command(),
-            };
-            let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
+            let words = next_command(self);
+            let spec = spec_of(&words).unwrap();
             writes |= matches!(spec.route, Route::Write | Route::WriteAll(_));
             supports_once &= check_supports_once(spec).is_ok();
             checks.push(reply_check_for(spec));
@@ -383,7 +387,7 @@ impl Generator {
         }
     }
 
-    fn next_command_number(&mut self) -> u64 {
+    pub(super) fn next_command_number(&mut self) -> u64 {
         self.command_count += 1;
         self.command_count
     }
@@ -396,7 +400,7 @@ impl Generator {
                 .filter_map(by_id)
                 .find(|spec| spec.name == name)
         };
-        let spec = by_name(name.as_bytes()).or_else(internal).unwrap();
+        let spec = spec_of(words).or_else(internal).unwrap();
         let read = !matches!(spec.route, Route::Write | Route::WriteAll(_));
         let omits_slot = self.omits_slots && !read;
         let out = if read {
@@ -415,7 +419,12 @@ impl Generator {
         number
     }
 
-    fn register_caller_and_check(&mut self, number: u64, is_read: bool, check: ReplyCheck) {
+    pub(super) fn register_caller_and_check(
+        &mut self,
+        number: u64,
+        is_read: bool,
+        check: ReplyCheck,
+    ) {
         self.scenario.checks.insert(number, check);
         self.batch_origin.callers.push(Caller {
             client: number,
@@ -428,6 +437,13 @@ impl Generator {
                 _ => Protocol::Resp3,
             },
         });
+    }
+}
+
+fn spec_of(words: &[String]) -> Option<&'static Spec> {
+    match words[0].to_lowercase().as_bytes() {
+        b"script" => with_args(words, |args| resolve(args).ok()),
+        name => by_name(name),
     }
 }
 

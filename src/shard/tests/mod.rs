@@ -10,6 +10,7 @@ mod generator;
 mod install;
 mod node;
 pub mod same_log;
+mod scripts;
 mod snapshot;
 mod unowned;
 mod waiting;

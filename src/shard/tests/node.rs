@@ -5,12 +5,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::base::layout::Layout;
-use crate::base::slot::{ShardSet, shard_of, slot_of};
+use crate::base::slot::{shard_of, slot_of};
 use crate::command::{Rng, by_name, mutation};
 use crate::data::value::Digest;
 use crate::net::resp::Protocol;
+use crate::shard::router::Fences;
 use crate::shard::{
-    Caller, Delivery, Fences, PlanOptions, Router, Shard, ShardMessage, SnapshotStep,
+    Caller, Delivery, PlanOptions, Recipients, Router, RouterLinks, Shard, ShardMessage,
+    SnapshotStep,
 };
 
 use super::{
@@ -44,7 +46,9 @@ pub(super) struct Node {
     next_delivery: Vec<usize>,
     router: Router,
     /// For each delivery that the router has routed, the shards that need it.
-    shards_by_delivery: Vec<ShardSet>,
+    shards_by_delivery: Vec<Recipients>,
+    /// How often a shard was not woken for a delivery.
+    pub(super) slept_deliveries: usize,
     time: usize,
     readers: Vec<AtomicKeysReader>,
     probes: Vec<ExistsProbe>,
@@ -53,22 +57,23 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(seed: u64, shards: usize) -> Node {
-        let fences = Fences::new(shards);
+        let router = Router::new(shards, RouterLinks::new(shards));
         let shard = |id| {
             let mut shard = Shard::new(id, shards, 1);
-            shard.set_fences(fences.clone());
+            router.connect(&mut shard);
             shard
         };
         Node {
             rng: Rng::new(!seed),
             shards: (0..shards).map(shard).collect(),
-            router: Router::new(shards, fences),
+            router,
             shards_by_delivery: Vec::new(),
             channels: (0..shards)
                 .map(|_| (0..shards).map(|_| VecDeque::new()).collect())
                 .collect(),
             replies: Replies::default(),
             next_delivery: vec![0; shards],
+            slept_deliveries: 0,
             time: 0,
             readers: (0..3).map(|_| AtomicKeysReader::default()).collect(),
             probes: Vec::new(),
@@ -98,7 +103,15 @@ impl Node {
             channels: &mut self.channels,
             budget: 1 + self.rng.below(20),
         };
-        act(&mut self.shards[shard], &mut host)
+        let shard = &mut self.shards[shard];
+        if let Some(message) = shard.take_parked_keyspace() {
+            shard.receive(message);
+            shard.resume(NOW_MS, &mut host);
+        }
+        let result = act(shard, &mut host);
+        let claimed = shard.claim_keyspace(false);
+        self.channels[shard.id][shard.id].extend(claimed);
+        result
     }
 
     /// Runs random steps until no work is left.
@@ -177,6 +190,18 @@ impl Node {
             }
             self.check_reads_are_monotonic();
         }
+        // A shard whose keyspace is parked has nothing left but to skip commands.
+        let reply_count = self.replies.0.len();
+        for shard in 0..shards {
+            while self.shards[shard].is_keyspace_lent()
+                && self.shards[0].parked_shards.contains(shard)
+                || self.shards[shard].is_interrupted()
+            {
+                self.with_shard(shard, |shard, host| shard.run(host));
+                assert!(!self.shards[shard].is_keyspace_lent());
+            }
+        }
+        assert_eq!(self.replies.0.len(), reply_count, "a wake-up was lost");
     }
 
     /// Gives a shard its next delivery, if it needs it. Every shard gets the last delivery, so that all end at the same
@@ -193,9 +218,12 @@ impl Node {
             self.shards_by_delivery
                 .push(self.router.publish(&delivery, routing));
         }
-        if self.shards_by_delivery[number].contains(shard)
-            || number + 1 == scenario.deliveries.len()
-        {
+        let recipients = self.shards_by_delivery[number];
+        let is_quiet = recipients.quiet.contains(shard);
+        if is_quiet && !self.router.shards_to_wake(recipients.quiet).contains(shard) {
+            self.slept_deliveries += 1;
+            self.shards[shard].deliver(delivery);
+        } else if recipients.all().contains(shard) || number + 1 == scenario.deliveries.len() {
             self.with_shard(shard, |shard, host| {
                 shard.deliver(delivery);
                 shard.run(host);
@@ -209,7 +237,7 @@ impl Node {
         let shards = self.shards.len();
         self.shards
             .iter_mut()
-            .for_each(|shard| shard.set_fences(Fences::new(shards)));
+            .for_each(|shard| shard.fences = Fences::new(shards));
     }
 
     /// Passes a delivery to a shard, and runs one step of snapshot installation.

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 
 use crate::base::limits::{
-    CHECKPOINT_READ_BYTES, CHECKPOINT_WHOLE_ENTRY_BYTES_MAX, SNAPSHOT_RETAINED_BYTES_MAX,
+    CHECKPOINT_READ_BYTES, CHECKPOINT_WHOLE_ENTRY_BYTES_MAX, SNAPSHOT_RETAINED_SHARE,
 };
 use crate::base::slot::SLOTS;
 use crate::base::sync::block_on;
-use crate::data::keyspace::{Keyspace, LoanKey, SnapshotProgress};
+use crate::data::keyspace::{Keyspace, LoanKey, SnapshotLimits, SnapshotProgress};
 use crate::data::rdb::{
     FileReader, FileWriter, Item, LargeEntry, Parts, RdbFormat, TargetServer, read_value,
     write_value,
@@ -244,7 +244,7 @@ fn a_large_value_is_exported_like_a_small_one() {
 
 #[test]
 fn deleted_values_delay_writes_only_once_new_data_takes_their_place() {
-    let large = vec![0; SNAPSHOT_RETAINED_BYTES_MAX / 2 + 1];
+    let large = vec![0; SNAPSHOT_RETAINED_SHARE.bytes_max / 2 + 1];
     let mut keyspace = Keyspace::new(1);
     for key in [b"a", b"b"] {
         keyspace.db_mut(1).set_string(key, &large, 1);
@@ -255,11 +255,11 @@ fn deleted_values_delay_writes_only_once_new_data_takes_their_place() {
         keyspace.db_mut(1).remove(key, 0, 2);
     }
     for key in [b"a", b"b"] {
-        assert!(!keyspace.is_snapshot_lagging());
+        assert!(!keyspace.is_snapshot_lagging(SnapshotLimits::new(0, 1)));
         keyspace.db_mut(1).set_string(key, &large, 3);
     }
-    assert!(keyspace.is_snapshot_lagging());
+    assert!(keyspace.is_snapshot_lagging(SnapshotLimits::new(0, 1)));
     // Writes resume after one of the deleted values, and wait for no other.
     keyspace.next_snapshot_chunk(large.len() + (1 << 20), &mut Vec::new());
-    assert!(!keyspace.is_snapshot_lagging());
+    assert!(!keyspace.is_snapshot_lagging(SnapshotLimits::new(0, 1)));
 }

@@ -259,7 +259,7 @@ impl Default for Options {
     fn default() -> Self {
         Options {
             segment_bytes: limits::SEGMENT_BYTES,
-            cached_bytes_max: limits::LOG_CACHE_BYTES_MAX,
+            cached_bytes_max: limits::LOG_CACHE_SHARE.bytes_max,
             fault_hook: None,
             boot_id: None,
         }

@@ -15,3 +15,4 @@ mod replay_memory;
 mod restarts;
 mod shards;
 mod visibility;
+mod wakeups;

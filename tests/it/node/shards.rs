@@ -300,3 +300,24 @@ fn eviction_keeps_up_with_scripts_that_need_all_shards() {
     let keys = client.run("DBSIZE").int();
     assert!(keys < 15_000, "{keys} of 30,000 keys of 2 kB are left");
 }
+
+#[test]
+fn messages_of_one_connections_scripts_keep_their_order_with_declared_keys() {
+    let server = Server::with_cores(5, &[]);
+    let (mut client, mut subscriber) = (server.client(), server.client());
+    subscriber.run("SUBSCRIBE c");
+    for setting in ["slot", "no"] {
+        let reply = client.call(&["CONFIG", "SET", "script-undeclared-keys", setting]);
+        assert_eq!(reply, ok());
+        let numbers = Vec::from_iter((0..300).map(|number| number.to_string()));
+        let script = "return redis.call('publish', 'c', KEYS[1])";
+        let requests = numbers
+            .iter()
+            .map(|number| command(&["EVAL", script, "1", number]));
+        client.send(Vec::from_iter(requests).concat());
+        assert_eq!(client.replies(300), vec![integer(1); 300]);
+        for number in &numbers {
+            assert_eq!(subscriber.reply().elements()[2], bulk(number));
+        }
+    }
+}
