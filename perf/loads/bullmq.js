@@ -1,6 +1,9 @@
 // Jobs per second of BullMQ on the server at port argv[2]: argv[3] jobs, added by 100 while a worker
 // does 50 at a time. Prints one line of JSON.
+// With argv[4] `one-by-one`, it adds a job only when the last one is done. It prints a line when it is ready, and
+// after the argv[3] jobs that each line of input starts.
 
+const { once } = require('node:events');
 const { Queue, Worker } = require('bullmq');
 
 const connection = { host: '127.0.0.1', port: Number(process.argv[2]), maxRetriesPerRequest: null };
@@ -26,7 +29,23 @@ async function run(name, count) {
   return seconds;
 }
 
+async function runOneByOne(count) {
+  const queue = new Queue('{jobs}', { connection, defaultJobOptions: { removeOnComplete: true } });
+  const worker = new Worker('{jobs}', async (job) => job.data.n, { connection });
+  const runJobs = async (jobs) => {
+    for (let n = 0; n < jobs; n++) {
+      await Promise.all([once(worker, 'completed'), queue.add('job', { n })]);
+    }
+    console.log('done');
+  };
+  await runJobs(10);
+  process.stdin.on('data', () => runJobs(count));
+}
+
 async function main() {
+  if (process.argv[4] === 'one-by-one') {
+    return runOneByOne(Number(process.argv[3]));
+  }
   await run('warm-up', WARM_UP);
   console.log(JSON.stringify({ seconds: await run('measured', Number(process.argv[3])) }));
   process.exit();

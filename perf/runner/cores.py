@@ -2,8 +2,10 @@
 
 By default all executors share CPU 0 and the load has CPU 1. That is a model: the total shows work that is repeated
 per shard, and the busiest thread bounds the rate that real cores could reach. --real gives each executor a CPU.
+A second table has one client without a pipeline, on up to 128 cores.
 """
 
+import argparse
 import os
 import random
 import selectors
@@ -14,7 +16,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 
-from . import harness
+from . import harness, unpipelined
 from .harness import RANDOM, Server
 
 KEY = f"key:{RANDOM}"
@@ -109,7 +111,10 @@ def measure(nodes: list[Server], cell: str, connections: int, cpus: list[int]) -
 def main(argv: list[str]) -> int:
     parser = harness.parser(__doc__)
     parser.add_argument("--executors", type=int, nargs="+", default=[1, 4, 16], help="the first is the baseline")
-    parser.add_argument("--cells", nargs="+", choices=list(CELLS), default=list(CELLS), metavar="CELL")
+    parser.add_argument("--cells", nargs="*", choices=list(CELLS), default=list(CELLS), metavar="CELL")
+    parser.add_argument("--unpipelined", nargs="*", choices=list(unpipelined.CELLS), default=list(unpipelined.CELLS),
+                        metavar="CELL", help="the cells of the second table")
+    parser.add_argument("--cores", type=int, nargs="+", default=[4, 32, 128], help="for the second table")
     parser.add_argument("--cluster", action="store_true", help="three nodes at the default levels; load on the leader")
     parser.add_argument("--connections", type=int, default=50, help="for each executor")
     parser.add_argument("--real", action="store_true", help="one CPU for each executor, the others for the load")
@@ -119,6 +124,14 @@ def main(argv: list[str]) -> int:
     if not load_cpus:
         parser.error(f"needs more than {server_cpus} CPUs")
     os.sched_setaffinity(0, load_cpus)
+    if options.cells:
+        run_pipelined(options, load_cpus)
+    if options.unpipelined:
+        unpipelined.run(options.quorate, options.unpipelined, options.cores, options.rounds)
+    return 0
+
+
+def run_pipelined(options: argparse.Namespace, load_cpus: list[int]) -> None:
     with ExitStack() as stack:
         setups = {}
         for executors in options.executors:
@@ -142,4 +155,3 @@ def main(argv: list[str]) -> int:
             for executors, one in medians.items():
                 harness.row(cell, executors, one.total_us, one.total_us / base.total_us, one.busiest_us,
                             one.busiest_us / base.busiest_us, f"{one.wakeups:.3f}", one.messages, round(one.rate))
-    return 0

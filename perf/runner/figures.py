@@ -34,7 +34,8 @@ BENCHMARKS = {
     "curve": Benchmark("perf/curve BINARY"),
     "stalls": Benchmark("perf/stalls BINARY --rounds 1"),
     "dataset": Benchmark("perf/dataset BINARY --parts latency restart --rounds 3"),
-    "cores": Benchmark("perf/cores BINARY"),
+    "cores": Benchmark("perf/cores BINARY --unpipelined"),
+    "cores-one-client": Benchmark("perf/cores BINARY --cells"),
     "three-nodes": Benchmark(f"{RUN} --pairs 3 --cells cluster-set,cluster-get,P=1,P=16"),
     "distance": Benchmark("perf/distance BINARY"),
     "failover": Benchmark("perf/failover BINARY --rounds 15"),
@@ -42,6 +43,7 @@ BENCHMARKS = {
     "queues": Benchmark("perf/queues BINARY --rounds 5"),
     "groups": Benchmark("perf/groups BINARY --parts split forward traffic --splits 10"),
     "memory": Benchmark(f"perf/memory {SERVERS} --strings 1000000 --collections 300000 --rest 3 --no-record"),
+    "limit": Benchmark("perf/limit BINARY --rounds 1"),
     "hits": Benchmark(f"perf/hits {SERVERS} --requests 1500000"),
     "hits-large": Benchmark(f"perf/hits {SERVERS} --keys 3000000 --held 600000"),
     "tls-redis": Benchmark(TLS),
@@ -303,4 +305,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
     "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
     "archive": verbatim("archive"), "broken-links": broken_links, "headline": headline,
+    "cores-one-client": verbatim("cores-one-client"), "limit": verbatim("limit"),
 }

@@ -6,6 +6,7 @@ Each phase writes three times the limit in values of one size. The kept values a
 import math
 import socket
 import statistics
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -43,14 +44,16 @@ def write(server: harness.Server, size: int, total_bytes: int) -> None:
             clients[at].sendall(b"".join(request % number + value for number in numbers))
 
 
-def measure(server: harness.Server, limit_bytes: int) -> tuple[float, float]:
-    """The peak and the mean size of the kept values, as multiples of the limit."""
-    kept = []
+def measure(server: harness.Server, limit_bytes: int) -> tuple[float, float, float]:
+    """The peak and the mean size of the kept values, as multiples of the limit, and the seconds of writing."""
+    kept, seconds = [], 0.0
     for size in VALUE_BYTES:
+        began = time.monotonic()
         write(server, size, 3 * limit_bytes)
+        seconds += time.monotonic() - began
         lengths = [int(server.ask("RANDOMKEY")[:7]) for _ in range(300)]
         kept.append(server.ask("DBSIZE") * statistics.mean(lengths) / limit_bytes)
-    return peak_bytes(server) / limit_bytes, statistics.mean(kept)
+    return peak_bytes(server) / limit_bytes, statistics.mean(kept), seconds
 
 
 def main(words: list[str]) -> int:
@@ -66,7 +69,7 @@ def main(words: list[str]) -> int:
     for cores in options.cores:
         starts[f"quorate, cores {cores}"] = (harness.quorate, options.quorate,
                                              [*cache, "--durability", "low", "--cores", cores])
-    results: dict[str, list[tuple[float, float]]] = {name: [] for name in starts}
+    results: dict[str, list[tuple[float, float, float]]] = {name: [] for name in starts}
     for _ in range(options.rounds):
         for name, (start, binary, settings) in starts.items():
             with ExitStack() as stack:
@@ -74,7 +77,8 @@ def main(words: list[str]) -> int:
     kept = {name: statistics.median(run[1] for run in runs) for name, runs in results.items()}
     best = max(kept[name] for name in peers)
     harness.header("server", f"peak / maxmemory (target {PEAK_TARGET})", "values / maxmemory",
-                   f"values / better peer's (target {KEPT_TARGET})")
+                   f"values / better peer's (target {KEPT_TARGET})", "seconds")
     for name, runs in results.items():
-        harness.row(name, statistics.median(run[0] for run in runs), kept[name], kept[name] / best)
+        harness.row(name, statistics.median(run[0] for run in runs), kept[name], kept[name] / best,
+                    round(statistics.median(run[2] for run in runs)))
     return 0
