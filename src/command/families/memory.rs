@@ -131,7 +131,7 @@ mod tests {
         let Reply::Map(fields) = stats(&MetricsSnapshot::default()) else {
             panic!("not a map")
         };
-        assert_eq!(fields.len(), 2 * 34);
+        assert_eq!(fields.len(), 2 * 36);
         assert_eq!(fields[0], Reply::bulk(b"peak.allocated"));
     }
 }

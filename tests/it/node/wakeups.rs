@@ -3,9 +3,11 @@
 use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, Value, field, ok};
 
 const CORES: usize = 24;
-const REQUESTS: i64 = 50;
+const REQUESTS: i64 = 20;
+const ROUNDS: i64 = 5;
 
 /// The mean number of messages between cores for the commands of `request`, in which `#` stands for its number.
+/// It is that of the best round, because status changes and digests add messages to all cores at any time.
 fn messages_per_request(client: &mut Connection, request: &[&str], pause_ms: u64) -> i64 {
     let total = |client: &mut Connection| -> i64 {
         let info = client.run("INFO stats").text();
@@ -23,10 +25,12 @@ fn messages_per_request(client: &mut Connection, request: &[&str], pause_ms: u64
         assert!(!has_failed, "{request:?}: {replies:?}");
         std::thread::sleep(std::time::Duration::from_millis(pause_ms));
     };
-    run(client, 0);
-    let before = total(client);
-    (1..=REQUESTS).for_each(|number| run(client, number));
-    (total(client) - before) / REQUESTS
+    let rounds = (0..ROUNDS).map(|round| {
+        let before = total(client);
+        (0..REQUESTS).for_each(|number| run(client, round * REQUESTS + number));
+        (total(client) - before) / REQUESTS
+    });
+    rounds.min().unwrap()
 }
 
 #[test]
