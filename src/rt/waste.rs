@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::base::clock;
+use crate::base::layout::Layout;
+use crate::base::limits::CORES_MAX;
 
 use super::{allocator, memory};
 
@@ -16,9 +18,6 @@ const SAMPLE_INTERVAL_MS: u64 = 10;
 
 /// The time between purges while defragmentation is not urgent. Pages that a purge has taken fault when they are reused.
 const PURGE_INTERVAL_MS: u64 = 100;
-
-/// Defragmentation counts as running for this long after a slice.
-const SLICE_GAP_MS_MAX: u64 = 50;
 
 /// A tolerated excess is forgotten as far as it has not recurred for this long.
 const TOLERANCE_MS: u64 = 10_000;
@@ -70,7 +69,10 @@ static URGENT_EXCESS_BYTES: AtomicU64 = AtomicU64::new(0);
 static TOLERATED_BYTES: AtomicU64 = AtomicU64::new(0);
 static ROUND: AtomicU64 = AtomicU64::new(0);
 static MUST_WRITES_WAIT: AtomicBool = AtomicBool::new(false);
-static LAST_SLICE_MS: AtomicU64 = AtomicU64::new(0);
+
+/// For each shard, the round in which it has nothing more to move, or 0. Time would be no evidence of that: on a busy
+/// machine, a shard may not run for long.
+static FINISHED_ROUNDS: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 
 /// The excess while defragmentation is urgent, else 0.
 #[inline]
@@ -93,9 +95,9 @@ pub fn must_writes_wait() -> bool {
     MUST_WRITES_WAIT.load(Relaxed)
 }
 
-/// Records that a shard is defragmenting urgently.
-pub fn on_urgent_slice() {
-    LAST_SLICE_MS.store(clock::monotonic_ms(), Relaxed);
+/// Records whether `shard` has finished its part of `round`.
+pub fn report(shard: usize, round: u64, is_finished: bool) {
+    FINISHED_ROUNDS[shard].store(if is_finished { round } else { 0 }, Relaxed);
 }
 
 /// Samples the excess and decides on the response. One core of the server has it.
@@ -108,27 +110,27 @@ pub struct WasteMonitor {
     window_peak_bytes: u64,
     window_start_ms: u64,
     round: u64,
-    /// While defragmentation is urgent: when the round began, and the excess then.
-    urgency: Option<(u64, u64)>,
+    /// While defragmentation is urgent: the excess when the round began.
+    urgency: Option<u64>,
     must_writes_wait: bool,
 }
 
 impl WasteMonitor {
     /// Called in each iteration of the event loop. A `limit_bytes` of 0 means no limit.
     #[inline]
-    pub fn poll(&mut self, limit_bytes: u64, cores: usize) {
+    pub fn poll(&mut self, limit_bytes: u64, layout: Layout) {
         if (limit_bytes > 0 || self.urgency.is_some()) && allocator::has_hooks() {
-            self.sample(limit_bytes, cores);
+            self.sample(limit_bytes, layout);
         }
     }
 
-    fn sample(&mut self, limit_bytes: u64, cores: usize) {
+    fn sample(&mut self, limit_bytes: u64, layout: Layout) {
         let now_ms = clock::monotonic_ms();
         if now_ms - self.last_sample_ms < SAMPLE_INTERVAL_MS {
             return;
         }
         self.last_sample_ms = now_ms;
-        let wasted = memory::reclaimable_bytes(cores);
+        let wasted = memory::reclaimable_bytes(layout.cores);
         let excess = match limit_bytes {
             0 => 0,
             _ => {
@@ -136,7 +138,8 @@ impl WasteMonitor {
                 (memory::used_bytes().min(used_max) + wasted).saturating_sub(limit_bytes)
             }
         };
-        let activity = match now_ms < LAST_SLICE_MS.load(Relaxed) + SLICE_GAP_MS_MAX {
+        let mut shards = FINISHED_ROUNDS[..layout.shards].iter();
+        let activity = match shards.any(|finished| finished.load(Relaxed) != self.round) {
             true => Activity::Defragmenting,
             false if allocator::is_purging() => Activity::Purging,
             false => Activity::None,
@@ -163,9 +166,8 @@ impl WasteMonitor {
             (self.tolerated_bytes, self.window_start_ms) = (self.tolerated_bytes.min(peak), now_ms);
         }
         let step = GROWTH_STEP.of(limit_bytes);
-        let has_had_time = |(since_ms, _)| now_ms >= since_ms + SLICE_GAP_MS_MAX;
         let remaining = match activity {
-            _ if !self.urgency.is_some_and(has_had_time) => 0,
+            _ if self.urgency.is_none() => 0,
             Activity::Defragmenting => 0,
             Activity::None if self.must_writes_wait => excess,
             // Not everything has been tried yet, so this must not raise the level at which writes wait.
@@ -183,10 +185,10 @@ impl WasteMonitor {
         self.must_writes_wait = must_writes_wait;
         self.urgency = match self.urgency {
             _ if !is_above(&URGENT_LEVEL, 1) => None,
-            Some((_, at_start)) if excess <= at_start + step && !starts_wait => self.urgency,
+            Some(at_start) if excess <= at_start + step && !starts_wait => self.urgency,
             _ => {
                 self.round += 1;
-                Some((now_ms, excess))
+                Some(excess)
             }
         };
     }

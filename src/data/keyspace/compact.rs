@@ -77,6 +77,8 @@ struct Pass {
     misses: u64,
     moved_bytes: usize,
     time: Duration,
+    /// It began before [`CompactionProgress::resume`], so moving little is no reason to pause.
+    is_outdated: bool,
 }
 
 impl CompactionProgress {
@@ -88,6 +90,7 @@ impl CompactionProgress {
     /// Ends the pause after a pass that moved almost nothing.
     pub fn resume(&mut self) {
         (self.budget_start, self.short_pause_end) = (None, None);
+        self.pass.is_outdated = self.is_in_pass();
     }
 
     /// Ends that pause as early as it can without letting futile passes take much of the time.
@@ -137,9 +140,9 @@ impl Keyspace {
         if pass.db == DATABASES {
             let pass = std::mem::take(pass);
             let moves = pass.hits + (pass.moved_bytes / BYTES_PER_MOVE) as u64;
-            if moves <= (pass.hits + pass.misses) / CHECKS_PER_MOVE_MAX
-                || pass.moved_bytes < pace.moved_bytes_min
-            {
+            let has_moved_little = moves <= (pass.hits + pass.misses) / CHECKS_PER_MOVE_MAX
+                || pass.moved_bytes < pace.moved_bytes_min;
+            if has_moved_little && !pass.is_outdated {
                 pause += COMPACTION_PAUSE;
                 compaction.short_pause_end =
                     Some(ended + pause.min(pass.time * SHORT_PAUSE_FACTOR));
@@ -365,6 +368,18 @@ mod tests {
         assert_eq!(compactor.run(pause, MILLISECOND, |_| false), 0);
         assert!(compactor.run(MILLISECOND, MILLISECOND, |_| false) > 0);
         assert!(!compactor.progress.is_paused());
+    }
+
+    #[test]
+    fn a_whole_pass_follows_a_resume() {
+        let whole = Compactor::new(Duration::ZERO).run(Duration::ZERO, MILLISECOND, |_| false);
+        let mut compactor = Compactor::new(MICROSECOND);
+        let mut checks = compactor.run(MILLISECOND, MILLISECOND, |_| false);
+        compactor.progress.resume();
+        while !compactor.progress.is_paused() {
+            checks += compactor.run(3 * MILLISECOND, MILLISECOND, |_| false);
+        }
+        assert_eq!(checks, 2 * whole);
     }
 
     #[test]

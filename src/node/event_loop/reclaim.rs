@@ -61,7 +61,7 @@ impl Engine {
     /// Defragments the keyspace for up to `slice_max`, if fragmentation wastes too much memory.
     #[inline]
     pub(super) fn defragment(&mut self, slice_max: Duration) {
-        let excess = waste::urgent_excess_bytes();
+        let (round, excess) = (waste::round(), waste::urgent_excess_bytes());
         let wasted = memory::fragmented_bytes().max(excess);
         let state = &mut self.deferred.defrag;
         if let Some(defrag) = self.active_defrag
@@ -72,7 +72,7 @@ impl Engine {
             // `maxmemory`, though, waiting would cost keys.
             && (!shard.is_writing_snapshot() || self.status.degraded.memory_limit_bytes > 0)
         {
-            if std::mem::replace(&mut state.round, waste::round()) != state.round {
+            if std::mem::replace(&mut state.round, round) != round {
                 allocator::trim_current_pages();
                 match waste::must_writes_wait() {
                     true => shard.compaction().resume(),
@@ -93,13 +93,16 @@ impl Engine {
             };
             let wants_more = shard.compact(pace, sparse_percent);
             state.is_urgent = wants_more && excess > 0;
-            if state.is_urgent {
-                waste::on_urgent_slice();
-            }
             let since_ms = state.since_ms.unwrap_or(self.now_ms);
             state.since_ms = shard.compaction().is_in_pass().then_some(since_ms);
         } else {
             (state.since_ms, state.is_urgent) = (None, false);
+        }
+        if let Some(shard) = &self.shard
+            && excess > 0
+            && !shard.is_keyspace_lent()
+        {
+            waste::report(shard.id(), round, !state.is_urgent);
         }
     }
 

@@ -171,8 +171,8 @@ impl Engine {
                 .send_changes(shard, &mut self.outbox.mailbox);
         }
         if self.raft.is_some() {
-            let (limit_bytes, cores) = (self.memory_limit_bytes(), self.layout.cores);
-            self.deferred.waste_monitor.poll(limit_bytes, cores);
+            let limit_bytes = self.memory_limit_bytes();
+            self.deferred.waste_monitor.poll(limit_bytes, self.layout);
         }
         self.resume_victim_search();
         self.poll_eviction();

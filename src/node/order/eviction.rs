@@ -48,8 +48,8 @@ const HOLD_RISE_DIVISOR: u64 = 32;
 /// An estimate of the memory that a byte of writes takes.
 const MEMORY_PER_ENTRY_BYTE: u64 = 2;
 
-/// Fragmentation up to 1/8 of the memory limit is not counted as usage. Defragmentation keeps it below that if it can.
-const FRAGMENTATION_IGNORED_DIVISOR: u64 = 8;
+/// Fragmentation up to 1/6 of the memory limit is not counted as usage. Defragmentation keeps it near 1/8 if it can.
+const FRAGMENTATION_IGNORED_DIVISOR: u64 = 6;
 
 /// The fragmentation that is counted as usage is capped at 1/4 of the memory limit.
 const FRAGMENTATION_CAP_DIVISOR: u64 = 4;
