@@ -22,6 +22,8 @@ const SERVICE_WITHIN: Duration = Duration::from_secs(4);
 
 const VERDICT_WITHIN: Duration = Duration::from_secs(5);
 
+const DECLINE_ENDS_WITHIN: Duration = Duration::from_secs(11);
+
 /// The kinds of problems that a broken network causes.
 const NETWORK_PROBLEMS: [&str; 7] = [
     "no_quorum",
@@ -181,12 +183,25 @@ fn is_redundant(cluster: &Cluster) -> bool {
     })
 }
 
+/// Waits until the earlier faults have no effect left: a leader that could not be called declines to lead for a while.
+async fn await_willing_successors(cluster: &Cluster) {
+    let deadline = Instant::now() + DECLINE_ENDS_WITHIN;
+    let declines = |machine: &Rc<Machine>| {
+        let node = machine.running_node();
+        node.is_some_and(|node| node.declines_leadership())
+    };
+    while cluster.machines.iter().any(declines) && Instant::now() < deadline {
+        rt::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// Breaks the links of one machine in a healthy cluster, and runs both checks. Returns false if a group has too few
 /// voters for them.
 ///
 /// # Errors
 /// The check that failed.
 pub async fn check_lasting_fault(cluster: &Rc<Cluster>) -> Result<bool, String> {
+    await_willing_successors(cluster).await;
     if !is_redundant(cluster) {
         return Ok(false);
     }

@@ -209,6 +209,10 @@ impl SimulatedNode {
         self.group.state()
     }
 
+    pub fn declines_leadership(&self) -> bool {
+        self.group.declines_leadership()
+    }
+
     /// Writes a checkpoint and purges the log entries that it covers. Returns the checkpoint's log index.
     ///
     /// # Errors

@@ -180,6 +180,11 @@ impl Group {
         self.vote_state.declines_leadership.set(declines);
     }
 
+    #[cfg(feature = "sim")]
+    pub fn declines_leadership(&self) -> bool {
+        self.vote_state.declines_leadership.get()
+    }
+
     /// Prepares for shutdown: this node declines leadership from now on, and transfers it if it is the leader. It keeps
     /// replicating and voting until it is [stopped](Group::stop). Resolves within [`SHUTDOWN_TRANSFER_TIMEOUT_MS`],
     /// even if the transfer fails.
