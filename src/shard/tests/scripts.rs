@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::base::layout::Layout;
 use crate::base::slot::{shard_of, slot_of};
@@ -13,7 +12,7 @@ use crate::shard::plan::WorkKind;
 use crate::shard::{Plan, PlanOptions, Router, RouterLinks, Shard};
 
 use super::generator::{Generator, words};
-use super::{Replies, ReplyCheck, TestHost, run_and_compare, run_seeds};
+use super::{Replies, ReplyCheck, TestHost, run_and_compare};
 
 const ONE_KEY: &str = "EVAL return{redis.pcall('sadd',KEYS[1],math.random(9))} 1";
 const TWO_KEYS: &str = "EVAL return{redis.pcall('smove',KEYS[1],KEYS[2],math.random(9))} 2";
@@ -99,8 +98,9 @@ impl Generator {
 
 #[test]
 fn scripts_and_transfers_match_a_single_shard_while_the_catalog_changes() {
-    static SLEPT_DELIVERIES: AtomicUsize = AtomicUsize::new(0);
-    run_seeds(0..12, [2, 4, 8], |seed, shards| {
+    let mut slept_deliveries = 0;
+    for (seed, shards) in (0..12).flat_map(|seed| [2, 4, 8].map(|shards| (seed, shards))) {
+        eprintln!("seed {seed}, {shards} shards");
         let mut generator = Generator::new(seed, shards);
         let mut usual_kind = 0;
         for _ in 0..40 {
@@ -122,9 +122,9 @@ fn scripts_and_transfers_match_a_single_shard_while_the_catalog_changes() {
         for (index, digest) in &node.replies.1 {
             assert_eq!(reference.1[index], *digest, "at index {index}");
         }
-        SLEPT_DELIVERIES.fetch_add(node.slept_deliveries, Relaxed);
-    });
-    assert!(SLEPT_DELIVERIES.load(Relaxed) > 0);
+        slept_deliveries += node.slept_deliveries;
+    }
+    assert!(slept_deliveries > 0);
 }
 
 const SHARDS: usize = 8;
