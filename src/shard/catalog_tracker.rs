@@ -12,6 +12,9 @@ use crate::base::sync::Mutex;
 use crate::catalog::Catalog;
 use crate::command::ScriptUse;
 
+/// Beyond this, the pending changes count as one. In a restore, shard 0 does not report, so they would never go.
+const CHANGES_MAX: usize = 4096;
+
 /// The id of the last delivery that shard 0 has finished, and its catalog then.
 type Report = (u64, Arc<Catalog>);
 
@@ -53,7 +56,9 @@ impl CatalogTracker {
 
     /// Records that a delivery gives `script` to all shards, which may cache it.
     pub fn add_script(&mut self, delivery_id: u64, script: &ScriptUse) {
-        if self
+        if self.changes.len() >= CHANGES_MAX {
+            self.add_change(delivery_id);
+        } else if self
             .current()
             .is_none_or(|catalog| script.may_change(catalog))
         {
