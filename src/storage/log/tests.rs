@@ -498,47 +498,64 @@ fn a_failed_write_or_sync_poisons_the_segment_log() {
     });
 }
 
+/// Opens a log that cannot create a segment while the returned flag is set, and appends to it until an append waits for
+/// space. Returns that append's completion.
+async fn fill_disk(
+    directory: &Path,
+    sync: bool,
+) -> (
+    Rc<dyn Log>,
+    Arc<AtomicBool>,
+    oneshot::Receiver<io::Result<()>>,
+) {
+    let is_full = Arc::new(AtomicBool::new(false));
+    let full = is_full.clone();
+    let fault_hook =
+        move |access| match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
+            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+            false => Ok(()),
+        };
+    let options = Options {
+        fault_hook: Some(Arc::new(fault_hook)),
+        ..small_log_options()
+    };
+    let (log, _) = open_log(directory, Backend::Segment, options).expect("open");
+    is_full.store(true, Ordering::Relaxed);
+    // One append at a time: a queue of them can form a frame larger than a segment, which needs no new one.
+    for index in 1..1000 {
+        let mut completion = append(&*log, vec![record(1, index, &[7; 3000], sync)]);
+        loop {
+            match completion.try_recv().expect("done is called") {
+                Some(result) => break result.expect("the append succeeds"),
+                None if log.disk_full_reason().is_some() => return (log, is_full, completion),
+                None => crate::rt::sleep(Duration::from_millis(1)).await,
+            }
+        }
+    }
+    panic!("the disk never filled");
+}
+
 #[test]
 fn appends_wait_on_a_full_disk_and_then_resume() {
     run_test(async {
         for sync in [true, false] {
             let directory = ScratchDir::new("full");
-            let is_full = Arc::new(AtomicBool::new(false));
-            let full = is_full.clone();
-            let options = Options {
-                fault_hook: Some(Arc::new(move |access| {
-                    match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
-                        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-                        false => Ok(()),
-                    }
-                })),
-                ..small_log_options()
-            };
-            let (log, _) = open_log(&directory, Backend::Segment, options).expect("open");
-            is_full.store(true, Ordering::Relaxed);
-            let mut completions = Vec::new();
-            while log.disk_full_reason().is_none() {
-                let index = completions.len() as u64 + 1;
-                assert!(index < 1000, "the disk never filled");
-                completions.push(append(&*log, vec![record(1, index, &[7; 3000], sync)]));
-                crate::rt::sleep(Duration::from_millis(1)).await;
-            }
-            let last = completions.pop().expect("a waiting append");
+            let (log, is_full, waiting) = fill_disk(&directory, sync).await;
+            let index = log.last().expect("a record").index + 1;
+            let queued = append(&*log, vec![record(1, index, &[7; 3000], sync)]);
             assert!(
                 log.disk_full_reason()
                     .is_some_and(|reason| reason.contains("No space left"))
             );
             is_full.store(false, Ordering::Relaxed);
-            last.await
-                .expect("done is called")
-                .expect("the append resumes");
-            assert_eq!(log.disk_full_reason(), None);
-            for completion in completions {
+            for completion in [waiting, queued] {
                 completion
                     .await
                     .expect("done is called")
-                    .expect("nothing was lost");
+                    .expect("the append resumes");
             }
+            assert_eq!(log.disk_full_reason(), None);
+            assert_eq!(read_all(&*log).await.len() as u64, index);
             log.close().await.expect("a clean shutdown");
         }
     });
@@ -548,31 +565,13 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
 fn shutdown_on_a_full_disk_reports_no_loss() {
     run_test(async {
         let directory = ScratchDir::new("full-stop");
-        let is_full = Arc::new(AtomicBool::new(false));
-        let full = is_full.clone();
-        let fault_hook =
-            move |access| match access == DiskAccess::Preallocate && full.load(Ordering::Relaxed) {
-                true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-                false => Ok(()),
-            };
-        let options = Options {
-            fault_hook: Some(Arc::new(fault_hook)),
-            ..small_log_options()
-        };
-        let (log, _) = open_log(&directory, Backend::Segment, options).expect("open");
-        is_full.store(true, Ordering::Relaxed);
-        let mut completions = Vec::new();
-        while log.disk_full_reason().is_none() {
-            let index = completions.len() as u64 + 1;
-            assert!(index < 1000, "the disk never filled");
-            completions.push(append(&*log, vec![record(1, index, &[7; 3000], false)]));
-            crate::rt::sleep(Duration::from_millis(1)).await;
-        }
+        let (log, _, mut waiting) = fill_disk(&directory, false).await;
         log.close().await.expect("close");
         // After `close`, dropping the log must unlock its directory without a yield to the executor.
         drop(log);
-        let last = completions.pop().unwrap().try_recv().unwrap();
-        last.expect("done is called")
+        let result = waiting.try_recv().unwrap();
+        result
+            .expect("done is called")
             .expect_err("the waiting append is abandoned");
         let (log, recovery) =
             open_log(&directory, Backend::Segment, small_log_options()).expect("open");
