@@ -3,8 +3,11 @@
 /// The amount of fragmented memory below which it causes no eviction.
 pub const FRAGMENTATION_IGNORED_BYTES_MIN: u64 = 16 << 20;
 
-/// The largest allocation that defragmentation moves. Copying a larger one would block the core, and gain little.
-pub const DEFRAG_ALLOCATION_BYTES_MAX: usize = 128 * 1024;
+/// The largest allocation that defragmentation moves. The allocator gives a larger one a page of its own.
+pub const DEFRAG_ALLOCATION_BYTES_MAX: usize = 512 * 1024;
+
+/// A step of defragmentation ends once it has moved this much.
+pub const DEFRAG_STEP_BYTES: usize = 128 * 1024;
 
 /// The chunks of a database's expiry index that a tick checks for stale items, at about 5 µs each.
 pub const EXPIRY_SWEEP_STEPS_PER_TICK: usize = 16;

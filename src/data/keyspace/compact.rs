@@ -4,13 +4,17 @@
 //! reuse. A compaction *pass* visits all entries of all databases, in short *slices*. These are measured in time,
 //! because an entry of a large table costs several times as much as one that is in the CPU's cache. A pass does not
 //! change the keyspace's content.
+//!
+//! A pass also moves the blocks of the structures that grow with the keys. They fill the holes that evicted values of
+//! their size leave, and one block keeps a whole page resident.
 
 use std::time::{Duration, Instant};
 
-use crate::base::limits::DATABASES;
+use crate::base::limits::{DATABASES, DEFRAG_STEP_BYTES};
 use crate::data::value::Relocator;
 
 use super::Keyspace;
+use super::database::Database;
 use super::table::{BucketPosition, OccupiedSlot};
 
 /// A pass that moves at most one in this many allocations is followed by a pause of [`COMPACTION_PAUSE`].
@@ -66,12 +70,26 @@ pub struct CompactionStats {
     pub time: Duration,
 }
 
+/// The part of a database that a pass visits next, with its cursor.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Table(usize),
+    DirtyKeys(usize),
+    ExpiryIndex((u64, usize)),
+    Entries(BucketPosition),
+}
+
+impl Default for Stage {
+    fn default() -> Stage {
+        Stage::Table(0)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Pass {
     db: usize,
-    /// The next bucket to visit in database `db`; `None` for its first.
-    position: Option<BucketPosition>,
-    /// The unfinished collections of the buckets that were visited last, each with its cursor.
+    stage: Stage,
+    /// The unfinished values of the buckets that were visited last, each with its cursor.
     large_values: Vec<(Box<[u8]>, usize)>,
     hits: u64,
     misses: u64,
@@ -151,7 +169,6 @@ impl Keyspace {
         compaction.budget_start = Some(ended + pause);
     }
 
-    /// Continues a large value, or else visits the next buckets.
     fn compact_step(
         &mut self,
         pass: &mut Pass,
@@ -159,40 +176,73 @@ impl Keyspace {
         relocator: &mut Relocator<'_>,
     ) {
         let database = self.db_mut(pass.db);
-        let (table, mut grown) = (&mut database.table, 0);
-        let mut defrag = |slot: &mut OccupiedSlot<'_>, cursor| {
+        pass.stage = match pass.stage {
+            Stage::Table(cursor) => {
+                let next = database.table.defrag(cursor, relocator);
+                next.map_or(Stage::DirtyKeys(0), Stage::Table)
+            }
+            Stage::DirtyKeys(cursor) => {
+                let next = database.dirty_keys.defrag(cursor, relocator);
+                next.map_or(Stage::ExpiryIndex((0, 0)), Stage::DirtyKeys)
+            }
+            Stage::ExpiryIndex(cursor) => {
+                let next = database.expiry_index.defrag(cursor, relocator);
+                next.map_or(Stage::Entries(Default::default()), Stage::ExpiryIndex)
+            }
+            Stage::Entries(from) => {
+                let next = database.compact_entries(from, &mut pass.large_values, stats, relocator);
+                pass.db += usize::from(next.is_none());
+                next.map_or(Stage::default(), Stage::Entries)
+            }
+        };
+    }
+}
+
+impl Database {
+    /// Continues one of `large_values`, or else visits the buckets at `from`. Returns the position of the next step.
+    fn compact_entries(
+        &mut self,
+        from: BucketPosition,
+        large_values: &mut Vec<(Box<[u8]>, usize)>,
+        stats: &mut CompactionStats,
+        relocator: &mut Relocator<'_>,
+    ) -> Option<BucketPosition> {
+        let (table, mut grown) = (&mut self.table, 0);
+        let moved_bytes_max = relocator.moved_bytes + DEFRAG_STEP_BYTES;
+        let mut defrag = |slot: &mut OccupiedSlot<'_>, cursor, relocator: &mut Relocator<'_>| {
             let (hits_before, checks_before) = (relocator.hits, relocator.hits + relocator.misses);
             let (delta_bytes, next_cursor) = slot.modify(|entry| entry.defrag(cursor, relocator));
             grown += delta_bytes;
             let checks = relocator.hits + relocator.misses - checks_before;
             (next_cursor, relocator.hits > hits_before, checks)
         };
-        if let Some((key, cursor)) = pass.large_values.pop() {
+        let next = if let Some((key, cursor)) = large_values.pop() {
             let slot = table.slot(table.hash(&key), &key);
-            let (next_cursor, has_moved, _) =
-                slot.map_or((None, false, 0), |mut slot| defrag(&mut slot, cursor));
+            let (next_cursor, has_moved, _) = slot.map_or((None, false, 0), |mut slot| {
+                defrag(&mut slot, cursor, relocator)
+            });
             stats.key_hits += u64::from(cursor == 0 && has_moved);
             stats.key_misses += u64::from(cursor == 0 && !has_moved);
-            pass.large_values
-                .extend(next_cursor.map(|cursor| (key, cursor)));
+            large_values.extend(next_cursor.map(|cursor| (key, cursor)));
+            Some(from)
         } else {
-            let from = pass.position.unwrap_or_default();
             let mut member_checks = 0;
-            pass.position = table.for_each_in_buckets(from, BUCKETS_PER_STEP, |mut slot| {
-                if member_checks >= MEMBER_CHECKS_PER_STEP && slot.view().string().is_none() {
-                    return pass.large_values.push((slot.view().key().into(), 0));
+            table.for_each_in_buckets(from, BUCKETS_PER_STEP, |mut slot| {
+                if relocator.moved_bytes >= moved_bytes_max
+                    || member_checks >= MEMBER_CHECKS_PER_STEP && slot.view().string().is_none()
+                {
+                    return large_values.push((slot.view().key().into(), 0));
                 }
-                let (next_cursor, has_moved, checks) = defrag(&mut slot, 0);
+                let (next_cursor, has_moved, checks) = defrag(&mut slot, 0, relocator);
                 // The entry itself and a packed value take one check each.
                 member_checks += checks.saturating_sub(2);
                 stats.key_hits += u64::from(has_moved);
                 stats.key_misses += u64::from(!has_moved);
-                pass.large_values
-                    .extend(next_cursor.map(|cursor| (slot.view().key().into(), cursor)));
-            });
-            pass.db += usize::from(pass.position.is_none());
-        }
-        database.add_heap_bytes(grown);
+                large_values.extend(next_cursor.map(|cursor| (slot.view().key().into(), cursor)));
+            })
+        };
+        self.add_heap_bytes(grown);
+        next
     }
 }
 
@@ -345,6 +395,78 @@ mod tests {
                 );
             }
         }
+    }
+
+    /// Runs a pass that moves everything, and returns the bytes that each step has moved.
+    fn move_everything(keyspace: &mut Keyspace) -> Vec<usize> {
+        let (mut pass, mut steps) = (Pass::default(), Vec::new());
+        while pass.db < DATABASES {
+            let mut relocator = Relocator::new(&|_| true);
+            keyspace.compact_step(&mut pass, &mut CompactionStats::default(), &mut relocator);
+            steps.push(relocator.moved_bytes);
+        }
+        steps
+    }
+
+    #[test]
+    fn a_pass_moves_every_structure_that_grows_with_the_keys() {
+        let [mut moved, mut untouched] = [(); 2].map(|()| {
+            let mut keyspace = Keyspace::new(3);
+            keyspace.start_snapshot(None, 0);
+            keyspace.end_snapshot();
+            let database = keyspace.db_mut(1);
+            for number in 1..=60_000u64 {
+                let value = Value::String(Text::from_bytes(&[b'v'; 100]));
+                let (key, expiry) = (format!("key {number}"), 1 << (20 + number % 3));
+                database.set(key.as_bytes(), value, expiry, number);
+                if number % 4 == 0 {
+                    let key = format!("removed {number}");
+                    database.record_removal(key.as_bytes());
+                }
+            }
+            keyspace
+        });
+        let database = moved.db(1);
+        let (entry_bytes, all_bytes) = (database.entry_bytes(), database.memory_bytes());
+        let smallest = (database.table().allocated_bytes())
+            .min(database.expiry_bytes())
+            .min(database.dirty_key_bytes());
+        assert!(smallest > 500_000, "{smallest}");
+        // Without the rounding to size classes that `entry_bytes` includes.
+        let (mut entries, mut position) = (Relocator::new(&|_| true), Some(Default::default()));
+        while let Some(from) = position {
+            let stats = &mut CompactionStats::default();
+            position = moved
+                .db_mut(1)
+                .compact_entries(from, &mut Vec::new(), stats, &mut entries);
+        }
+        let side_bytes = move_everything(&mut moved).iter().sum::<usize>() - entries.moved_bytes;
+        assert!(side_bytes + smallest / 10 > all_bytes - entry_bytes);
+
+        moved.check_memory_accounting();
+        let [after, expected] = [&mut moved, &mut untouched].map(|keyspace| {
+            assert_eq!(keyspace.start_snapshot(Some(0), 60_000) & 2, 2);
+            let mut chunk = Vec::new();
+            keyspace.next_snapshot_chunk(1 << 30, &mut chunk);
+            let mut budget = usize::MAX;
+            let expired = keyspace.db_mut(1).take_expired_keys(1 << 23, &mut budget);
+            (chunk, expired.len())
+        });
+        assert!(after == expected && after.1 == 60_000);
+    }
+
+    #[test]
+    fn strings_that_share_a_page_are_moved_one_in_a_step() {
+        let mut keyspace = Keyspace::new(3);
+        for number in 0..50 {
+            let value = Value::String(Text::from_bytes(&vec![number; 500_000]));
+            keyspace.db_mut(0).set(&[number], value, 0, 1);
+        }
+        let before = keyspace.digest();
+        let steps = move_everything(&mut keyspace);
+        assert_eq!(steps.iter().sum::<usize>() / 500_000, 50);
+        assert!(steps.iter().all(|bytes| *bytes < 510_000), "{steps:?}");
+        assert_eq!(keyspace.digest(), before);
     }
 
     #[test]

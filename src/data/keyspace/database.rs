@@ -36,7 +36,7 @@ pub struct Database {
     expired_fields: Cell<u64>,
     /// The number of cached scripts that an `EVAL` in this database evicted.
     pub evicted_scripts: Cell<u64>,
-    expiry_index: ExpiryIndex,
+    pub(super) expiry_index: ExpiryIndex,
     pub(super) access_tracker: AccessTracker,
     pub(super) tombstones: Tombstones,
     /// The keys changed since the last checkpoint.

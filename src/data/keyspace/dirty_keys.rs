@@ -8,6 +8,7 @@
 use crate::base::limits::{
     CHANGED_KEYS_MAX, DELETED_KEYS_BYTES_MAX, DIRTY_KEYS_BYTES_MIN, DIRTY_KEYS_SHARE_DIVISOR,
 };
+use crate::data::value::Relocator;
 
 use super::table::Hash64;
 
@@ -130,6 +131,19 @@ impl DirtyKeys {
     ) -> Option<(Vec<Vec<u8>>, Option<DirtyHashes>)> {
         let is_known = version.is_some() && self.since_version == version;
         is_known.then_some((self.removed_keys, self.changed_hashes))
+    }
+
+    /// Defragments the next few blocks and ranges from `cursor`. Returns the cursor of the next step.
+    pub fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        let changed = self.changed_hashes.as_mut();
+        let ranges = changed.map_or(&mut [][..], |changed| &mut changed.ranges);
+        let count = ranges.len() + self.removed_keys.len();
+        relocator.step(cursor, count, |relocator, at| {
+            match at.checked_sub(ranges.len()) {
+                None => relocator.relocate_vec(&mut ranges[at]),
+                Some(block) => relocator.relocate_vec(&mut self.removed_keys[block]),
+            }
+        })
     }
 
     /// The approximate memory use. O(1).

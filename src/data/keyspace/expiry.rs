@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::data::value::Relocator;
 use crate::rt::discard;
 use crate::rt::memory::round_up_to_size_class;
 
@@ -132,6 +133,24 @@ impl ExpiryIndex {
     /// Bytes that the items take. O(1).
     pub fn allocated_bytes(&self) -> usize {
         self.allocated_bytes
+    }
+
+    /// Defragments the next few chunks from `cursor`, a bucket's key and a chunk's index. Returns the cursor of the next
+    /// step.
+    pub fn defrag(
+        &mut self,
+        (from_ms, cursor): (u64, usize),
+        relocator: &mut Relocator<'_>,
+    ) -> Option<(u64, usize)> {
+        let (&check_ms, chunks) = self.buckets.range_mut(from_ms..).next()?;
+        let cursor = if check_ms == from_ms { cursor } else { 0 };
+        let next = relocator.step(cursor, chunks.len(), |relocator, at| {
+            relocator.relocate_vec(&mut chunks[at]);
+        });
+        match next {
+            Some(cursor) => Some((check_ms, cursor)),
+            None => Some((check_ms.checked_add(1)?, 0)),
+        }
     }
 
     /// Samples `count` random items, or none if the index is empty. O(count + buckets).

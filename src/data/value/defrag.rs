@@ -3,7 +3,7 @@
 
 use std::mem::MaybeUninit;
 
-use crate::base::limits::DEFRAG_ALLOCATION_BYTES_MAX;
+use crate::base::limits::{DEFRAG_ALLOCATION_BYTES_MAX, DEFRAG_STEP_BYTES};
 
 /// The number of members, nodes or blocks that one step visits.
 pub(super) const STEP_ITEMS: usize = 64;
@@ -59,13 +59,13 @@ impl<'s> Relocator<'s> {
     }
 
     /// Visits the next few positions of `cursor..len`. Returns the cursor of the next step, or `None` after the last.
-    pub(super) fn step(
+    pub fn step(
         &mut self,
         cursor: usize,
         len: usize,
         mut visit: impl FnMut(&mut Self, usize),
     ) -> Option<usize> {
-        let moved_bytes_max = self.moved_bytes + DEFRAG_ALLOCATION_BYTES_MAX;
+        let moved_bytes_max = self.moved_bytes + DEFRAG_STEP_BYTES;
         for position in cursor..len {
             if position == cursor + STEP_ITEMS || self.moved_bytes >= moved_bytes_max {
                 return Some(position);

@@ -5,6 +5,8 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::slice;
 
+use crate::data::value::Relocator;
+
 use super::bucket::Bucket;
 
 /// An array whose size is a multiple of the page size is page-aligned, because only then does mimalloc allocate it
@@ -35,6 +37,15 @@ impl Buckets {
         Buckets {
             first_bucket,
             count: count as u32,
+        }
+    }
+
+    /// Moves the array if it is in a sparsely used allocator page.
+    pub fn defrag(&mut self, relocator: &mut Relocator<'_>) {
+        if relocator.should_move(self.as_ptr(), size_of_val(&**self)) {
+            let mut moved = Buckets::new(self.len());
+            moved.swap_with_slice(self);
+            *self = moved;
         }
     }
 }

@@ -22,6 +22,7 @@ pub use hash::Hash64;
 pub use page::ScanPage;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::data::value::Relocator;
 use crate::rt::discard;
 use crate::rt::memory::{prefetch, round_up_to_size_class};
 
@@ -485,6 +486,13 @@ impl Table {
                 segment: from.segment + 1,
                 bucket: 0,
             },
+        })
+    }
+
+    /// Defragments the bucket arrays of the next few segments from `cursor`. Returns the cursor of the next step.
+    pub fn defrag(&mut self, cursor: usize, relocator: &mut Relocator<'_>) -> Option<usize> {
+        relocator.step(cursor, self.segments.len(), |relocator, at| {
+            self.segments[at].defrag(relocator);
         })
     }
 

@@ -7,6 +7,8 @@
 
 use std::ops::Range;
 
+use crate::data::value::Relocator;
+
 use super::super::entry::{Entry, EntryRef};
 use super::bucket::{BUCKET_SLOTS, Bucket, OccupiedSlot};
 use super::buckets::Buckets;
@@ -70,6 +72,10 @@ impl Segment {
 
     pub fn allocated_bytes(&self) -> usize {
         size_of_val(&*self.buckets)
+    }
+
+    pub fn defrag(&mut self, relocator: &mut Relocator<'_>) {
+        self.buckets.defrag(relocator);
     }
 
     /// Whether the segment is below the size at which it splits.
