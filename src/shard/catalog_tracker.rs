@@ -89,3 +89,32 @@ impl CatalogTracker {
         self.catalog = self.changes.is_empty().then_some(catalog);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{ScriptReach, by_name};
+    use crate::net::resp::OwnedArgs;
+
+    #[test]
+    fn the_catalog_stays_unknown_until_the_last_of_very_many_new_scripts_is_applied() {
+        let reach = ScriptReach {
+            is_on_one_shard: true,
+            may_reach_subscribers: false,
+        };
+        let (words, mut scripts) = (OwnedArgs::new(["EVAL", "return 1", "0"]), Vec::new());
+        let command = (by_name(b"eval").unwrap(), words.args());
+        assert!(ScriptUse::find_all(command, reach, &mut scripts));
+        let mut tracker = CatalogTracker::new(AppliedCatalog::default());
+        let last_id = 3 * CHANGES_MAX as u64;
+        for id in 1..=last_id {
+            tracker.add_script(id, &scripts[0]);
+            assert!(tracker.changes.len() <= CHANGES_MAX);
+        }
+        let catalog = Arc::new(Catalog::default());
+        tracker.applied.report(last_id - 1, &catalog);
+        assert!(tracker.current().is_none());
+        tracker.applied.report(last_id, &catalog);
+        assert!(tracker.current().is_some());
+    }
+}

@@ -1,7 +1,8 @@
 //! Limits of eviction, defragmentation and the keyspace's side structures.
 
-/// The amount of fragmented memory below which it causes no eviction.
-pub const FRAGMENTATION_IGNORED_BYTES_MIN: u64 = 16 << 20;
+/// The amount of fragmented memory below which it causes no eviction. It lies above the level at which
+/// defragmentation becomes urgent, which costs no keys.
+pub const FRAGMENTATION_IGNORED_BYTES_MIN: u64 = 24 << 20;
 
 /// The largest allocation that defragmentation moves. The allocator gives a larger one a page of its own.
 pub const DEFRAG_ALLOCATION_BYTES_MAX: usize = 512 * 1024;

@@ -67,9 +67,6 @@ pub const EVENT_STREAM_IDLE_MS: u64 = 10_000;
 /// How long a node's first `SUBSCRIBE` or `CLIENT TRACKING` waits for the streams of all groups.
 pub const EVENT_STREAM_START_MS: u64 = 1000;
 
-/// The unacknowledged events at which a stream ends: about a million. Streams of one kind share this memory.
-pub const EVENT_STREAM_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// How often a remote wait checks for what no event reports: the end of an outage or of `CLIENT PAUSE`, and stream
 /// entries that have become idle.
 pub const REMOTE_WAIT_RETRY_MS: u64 = 100;

@@ -35,6 +35,15 @@ pub const WRITES_IN_FLIGHT_SHARE: MemoryShare = MemoryShare {
     bytes_max: 64 * MIB,
 };
 
+/// A queue that fills only while a disk or another node stalls, and drops data at its bound: the changes for the change
+/// feed, the pub/sub messages for unresponsive nodes, and each kind of key event for other Raft groups. The maximum is
+/// twice Redis' output buffer limit for a subscriber, or about a million events.
+pub const BACKLOG_SHARE: MemoryShare = MemoryShare {
+    divisor: 8,
+    bytes_min: 16 * MIB,
+    bytes_max: 64 * MIB,
+};
+
 /// The input of a node's connections that have more than [`LARGE_INPUT_BYTES_MIN`]. Further ones are not read until
 /// there is room. A single larger request is still accepted.
 pub const LARGE_INPUT_SHARE: MemoryShare = MemoryShare {

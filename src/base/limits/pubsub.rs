@@ -3,13 +3,9 @@
 use super::WRITES_IN_FLIGHT_SHARE;
 
 /// The maximum size of the undelivered messages of one core (event-loop thread). It applies separately to messages for
-/// other nodes, for other cores and for the core's own connections. Above it `PUBLISH` blocks, and messages from
-/// scripts and keyspace notifications are dropped.
+/// other cores and for the core's own connections. Above it, messages from scripts and keyspace notifications are
+/// dropped. `PUBLISH` waits from [`WRITES_IN_FLIGHT_SHARE`] on.
 pub const PUBSUB_IN_FLIGHT_BYTES_MAX: usize = WRITES_IN_FLIGHT_SHARE.bytes_max;
-
-/// The maximum size of the messages queued for an unresponsive node; further ones are dropped. It is twice Redis'
-/// output buffer limit for a subscriber.
-pub const PUBSUB_PEER_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Soft limit on the message bytes per RPC. It is small because forwarded writes and reads share the connection.
 pub const PUBSUB_RPC_BYTES_SOFT: usize = 512 * 1024;

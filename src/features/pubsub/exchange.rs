@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use crate::base::layout::Layout;
 use crate::base::limits::{
-    CLEANUP_ITEMS_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX, WRITES_IN_FLIGHT_SHARE,
+    BACKLOG_SHARE, CLEANUP_ITEMS_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX,
+    WRITES_IN_FLIGHT_SHARE,
 };
 use crate::base::slot::{ShardSet, slot_of};
 use crate::command::subscriber_counts::PublishDetector;
@@ -74,8 +75,10 @@ pub struct PubSub {
     pending_publishes: PendingPublishes,
     /// Bytes sent to other cores and not yet acknowledged.
     core_in_flight_bytes: usize,
-    /// The value of `core_in_flight_bytes` at which `PUBLISH` waits.
+    /// The value of `core_in_flight_bytes` or `peer_in_flight_bytes` at which `PUBLISH` waits.
     publish_bytes_max: usize,
+    /// How far scripts, which cannot wait, may exceed that with their messages for other nodes.
+    backlog_bytes_max: usize,
     /// Bytes sent to other nodes and not yet acknowledged.
     peer_in_flight_bytes: usize,
     has_peers: bool,
@@ -117,6 +120,7 @@ impl PubSub {
             pending_publishes: PendingPublishes::default(),
             core_in_flight_bytes: 0,
             publish_bytes_max: WRITES_IN_FLIGHT_SHARE.bytes_max,
+            backlog_bytes_max: BACKLOG_SHARE.bytes_max,
             peer_in_flight_bytes: 0,
             has_peers: false,
             progress,
@@ -134,21 +138,25 @@ impl PubSub {
         self.has_peers = has_peers;
     }
 
-    /// Applies the effective `maxmemory`. It delays publishers only, so a small limit drops no more messages.
+    /// Applies the effective `maxmemory`.
     pub fn set_memory_limit(&mut self, limit_bytes: u64, shards: usize) {
         self.publish_bytes_max = WRITES_IN_FLIGHT_SHARE.per_core(limit_bytes, shards);
+        self.backlog_bytes_max = BACKLOG_SHARE.per_core(limit_bytes, shards);
+        if let Some(relay) = &self.relay {
+            relay.limit_bytes.set(limit_bytes);
+        }
     }
 
     pub fn in_flight_bytes(&self) -> usize {
-        self.core_in_flight_bytes + self.peer_in_flight_bytes
+        let backlog_bytes = self.relay.as_deref().map_or(0, Relay::backlog_bytes);
+        self.core_in_flight_bytes + self.peer_in_flight_bytes + backlog_bytes
     }
 
     /// Whether connections may publish, because the bytes in flight are below the limit.
     #[inline]
     pub(super) fn has_publish_capacity(&self) -> bool {
         self.has_local_capacity()
-            && self.core_in_flight_bytes < self.publish_bytes_max
-            && self.peer_in_flight_bytes < PUBSUB_IN_FLIGHT_BYTES_MAX
+            && self.core_in_flight_bytes.max(self.peer_in_flight_bytes) < self.publish_bytes_max
     }
 
     /// Like `has_publish_capacity`, for messages that stay on this node. It is false while a gap has yet to be
@@ -261,7 +269,7 @@ impl PubSub {
         };
         // With too many bytes in flight, the message is dropped. Only its channel name is sent, so that the other nodes
         // learn of the gap.
-        match self.peer_in_flight_bytes < 2 * PUBSUB_IN_FLIGHT_BYTES_MAX {
+        match self.peer_in_flight_bytes < self.publish_bytes_max + self.backlog_bytes_max {
             true => self.peer_in_flight_bytes += add_and_count_bytes(published, add),
             false => {
                 published.add_dropped(spec.id == SPUBLISH_ID, args.get(1));

@@ -5,7 +5,7 @@
 //! |---|---|---|---|
 //! | responds | yes | yes | all are delivered |
 //! | silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
-//! | silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBSUB_PEER_QUEUE_BYTES_MAX`], then dropped |
+//! | silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`BACKLOG_SHARE`], then dropped |
 //! | connecting fails | no | no | queued up to the same limit, and dropped after [`PUBLISH_RETRY_MS`] |
 //!
 //! Messages whose RPC may have been delivered are never resent. The channels of dropped messages are recorded in a
@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::limits::{
-    LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS, PUBLISH_TIMEOUT_MS,
-    PUBSUB_PEER_QUEUE_BYTES_MAX, PUBSUB_RPC_BYTES_SOFT,
+    BACKLOG_SHARE, LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS,
+    PUBLISH_TIMEOUT_MS, PUBSUB_RPC_BYTES_SOFT,
 };
 use crate::base::payload::Payload;
 use crate::raft::PeerCall;
@@ -185,7 +185,18 @@ impl PeerMessageQueue {
         self.failing_since.is_some()
     }
 
-    pub fn push(&mut self, batch: &Rc<SharedBatch>, outcomes: &mut PublishOutcomes) {
+    /// The size of the queue, once publishers no longer count it as in flight.
+    pub fn backlog_bytes(&self) -> usize {
+        usize::from(self.health == PeerHealth::Down) * self.queued_bytes
+    }
+
+    /// `limit_bytes` is the effective `maxmemory`.
+    pub fn push(
+        &mut self,
+        batch: &Rc<SharedBatch>,
+        limit_bytes: u64,
+        outcomes: &mut PublishOutcomes,
+    ) {
         let messages = &batch.messages;
         if messages.is_for_non_replicas && !self.is_non_replica {
             return;
@@ -196,7 +207,7 @@ impl PeerMessageQueue {
         if messages.sequences.is_empty() {
             return;
         }
-        let is_full = self.queued_bytes + batch.size_bytes() > PUBSUB_PEER_QUEUE_BYTES_MAX;
+        let is_full = self.queued_bytes + batch.size_bytes() > BACKLOG_SHARE.of(limit_bytes);
         if is_full && self.health == PeerHealth::Down && !self.queue.is_empty() {
             return self.drop_batch(batch, outcomes);
         }
@@ -384,7 +395,7 @@ mod tests {
         messages.add_internal(b"channel", &vec![0; bytes]);
         messages.sequences[0] = 1;
         let batch = SharedBatch::new(0, messages, script_log_index);
-        queue.push(&batch, &mut outcomes);
+        queue.push(&batch, 0, &mut outcomes);
         batch.finish_enqueuing(&mut outcomes);
         outcomes
     }
@@ -403,7 +414,7 @@ mod tests {
     }
 
     const TWO_RECEIVERS: RpcOutcome<'_> = RpcOutcome::Response(Some(&[2, 0, 0, 0]));
-    const HALF_QUEUE_BYTES: usize = PUBSUB_PEER_QUEUE_BYTES_MAX / 2;
+    const HALF_QUEUE_BYTES: usize = BACKLOG_SHARE.bytes_max / 2;
 
     #[test]
     fn queue_drops_no_messages_for_a_responsive_or_suspect_node() {

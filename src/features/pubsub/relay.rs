@@ -58,6 +58,8 @@ pub struct Relay {
     /// In a cluster of several Raft groups: the group, id and address of every node.
     group_nodes: RefCell<Vec<(u16, u64, NodeAddress)>>,
     inbox: RefCell<Inbox>,
+    /// The effective `maxmemory`.
+    pub(super) limit_bytes: Cell<u64>,
 }
 
 /// Work that the relay's background tasks hand to the core's event loop.
@@ -95,6 +97,7 @@ impl Relay {
             membership_index: Cell::new(None),
             group_nodes: RefCell::default(),
             inbox: RefCell::default(),
+            limit_bytes: Cell::new(0),
         }
     }
 
@@ -114,6 +117,15 @@ impl Relay {
         let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped_count > 0;
         let has_messages = !inbox.peer_batches.is_empty() || !inbox.gaps.is_empty();
         has_outcomes || has_messages || !inbox.queries.is_empty()
+    }
+
+    /// The size of the messages for unresponsive nodes, whose queues share them.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        let peers = self.peers.borrow();
+        let sizes = peers
+            .values()
+            .map(|peer| peer.queue.borrow().backlog_bytes());
+        sizes.max().unwrap_or(0)
     }
 
     /// Sets the nodes of all Raft groups, each as its group, node id and address, so that messages reach the other
@@ -217,7 +229,9 @@ impl Relay {
         );
         let peers = self.peers();
         for peer in &peers {
-            self.with_queue(peer, |queue, outcomes| queue.push(&batch, outcomes));
+            self.with_queue(peer, |queue, outcomes| {
+                queue.push(&batch, self.limit_bytes.get(), outcomes)
+            });
         }
         batch.finish_enqueuing(&mut self.inbox.borrow_mut().outcomes);
         for peer in peers {

@@ -549,6 +549,7 @@ impl Engine {
         self.writes
             .set_memory_limit(limit_bytes, self.layout.shards);
         self.outbox.tracking.set_memory_limit(limit_bytes);
+        self.outbox.events.set_memory_limit(limit_bytes);
         self.outbox
             .pubsub
             .set_memory_limit(limit_bytes, self.layout.shards);
@@ -563,6 +564,7 @@ impl Engine {
         }
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
             change_buffer.set_withheld(is_quarantined);
+            change_buffer.set_memory_limit(limit_bytes);
         }
     }
 

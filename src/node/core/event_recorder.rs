@@ -35,6 +35,19 @@ impl EventRecorder {
         }
     }
 
+    /// Applies the effective `maxmemory`.
+    pub fn set_memory_limit(&self, limit_bytes: u64) {
+        if let Some(groups) = &self.groups {
+            groups.event_source.set_memory_limit(limit_bytes);
+        }
+    }
+
+    /// On the Raft core: the size of the longest stream of unacknowledged events.
+    pub fn backlog_bytes(&self) -> usize {
+        let groups = self.groups.as_ref();
+        groups.map_or(0, |groups| groups.event_source.backlog_bytes())
+    }
+
     /// Adopts the node's filter. Returns the keyspace events that commands must report for it.
     #[inline]
     pub fn refresh(&mut self) -> EventSet {

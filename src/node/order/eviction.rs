@@ -4,7 +4,7 @@
 //! of them to make room for its writes, before those writes run. Followers evict what the log says.
 //!
 //! Invariants
-//! - Nothing is evicted while memory is below the limit.
+//! - Nothing is evicted while memory is below the limit. Fragmentation that has not been reclaimed counts in part.
 //! - The policy ranks the keys of all shards together, however unevenly they are spread (`eviction/shares.rs`).
 //! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
 //! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,

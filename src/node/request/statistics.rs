@@ -149,7 +149,8 @@ impl Engine {
             }
         }
         report.writes_in_flight_bytes = self.writes.in_flight_bytes() as u64;
-        report.pubsub_in_flight_bytes = self.outbox.pubsub.in_flight_bytes() as u64;
+        report.pubsub_in_flight_bytes =
+            (self.outbox.pubsub.in_flight_bytes() + self.outbox.events.backlog_bytes()) as u64;
         let change_buffer = self.outbox.change_buffer.as_ref();
         report.change_feed_queued_bytes = change_buffer.map_or(0, |one| one.queued_bytes() as u64);
         report.eventual = self.eventual.stats();

@@ -151,3 +151,30 @@ fn every_node_sends_keyspace_notifications_when_it_applies_a_write() {
         }
     }
 }
+
+#[test]
+fn messages_for_a_stopped_node_displace_no_keys() {
+    let settings = "--durability low --cluster-election-ms 2000 --maxmemory 128mb --maxmemory-policy allkeys-lru";
+    let mut cluster =
+        Cluster::on_loopback(3, &Vec::from_iter(settings.split(' '))).with_cores(&[4, 4, 4]);
+    cluster.bootstrap(3);
+    let (leader, value) = (cluster.leader(), "v".repeat(10_000));
+    let mut connection = cluster.connect(leader);
+    for batch in 0..60 {
+        let lines = Vec::from_iter((0..100).map(|n| format!("SET {batch}:{n} {value}")));
+        connection.pipeline(&lines).expect("replies");
+    }
+    cluster.pause(cluster.follower());
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            let (mut publisher, lines) = (
+                cluster.connect(leader),
+                vec![format!("PUBLISH c {value}"); 20],
+            );
+            scope.spawn(move || {
+                (0..100).for_each(|_| drop(publisher.pipeline(&lines).expect("replies")))
+            });
+        }
+    });
+    assert_eq!(cluster.info_field(leader, "stats", "evicted_keys"), "0");
+}

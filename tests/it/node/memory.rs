@@ -153,6 +153,36 @@ fn eviction_follows_the_policy_when_one_shard_has_most_keys() {
     assert!(kept >= 290, "{kept} of the 300 keys that expire last");
 }
 
+/// A shard that waits for a checkpoint applies its evictions late, and they must not be repeated with other keys.
+#[test]
+fn checkpoints_under_heavy_writes_do_not_empty_a_cache() {
+    let settings = "--durability low --checkpoint-log-size 1mb --maxmemory 48mb --maxmemory-policy allkeys-lru";
+    let server = Server::with_cores(4, &Vec::from_iter(settings.split(' ')));
+    let value = "v".repeat(4000);
+    let write = |writer: usize, mut client: TestClient| {
+        for batch in 0..150 {
+            let lines = (0..50).map(|n| format!("SET {writer}:{batch}:{n} {value}\r\n"));
+            client.send(lines.collect::<String>());
+            assert!((0..50).all(|_| client.reply() == ok()));
+        }
+    };
+    let (mut client, mut sizes) = (server.client(), Vec::new());
+    std::thread::scope(|scope| {
+        let writers = Vec::from_iter((0..8).map(|writer| {
+            let client = server.client();
+            scope.spawn(move || write(writer, client))
+        }));
+        while !writers.iter().all(|writer| writer.is_finished()) {
+            if info_number(&mut client, "evicted_keys") > 0 {
+                sizes.push(client.run("DBSIZE").int());
+            }
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    });
+    // About 11,000 keys fit, and fewer beside the buffers of a checkpoint.
+    assert!(sizes.iter().min() > Some(&3500), "{sizes:?}");
+}
+
 #[test]
 fn a_key_from_a_checkpoint_does_not_rank_below_a_new_key_under_lfu() {
     let args = ["--maxmemory-policy", "allkeys-lfu", "--lfu-decay-time", "0"];

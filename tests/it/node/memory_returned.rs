@@ -136,3 +136,20 @@ fn holes_that_deleted_collections_leave_are_given_back_only_with_activedefrag() 
     });
     assert_eq!(client.run("DEBUG DIGEST"), digest);
 }
+
+#[test]
+fn holes_between_strings_of_300_kb_are_given_back() {
+    let server = Server::with_cores(1, &["--durability", "low"]);
+    let mut client = server.client();
+    let (empty, value) = (client.rss_bytes(), "v".repeat(300_000));
+    for n in 0..600 {
+        assert_eq!(client.call(&["SET", &n.to_string(), &value]), ok());
+    }
+    for n in (0..600).filter(|n| n % 10 != 0) {
+        assert_eq!(client.run(&format!("DEL {n}")), integer(1));
+    }
+    eventually("the memory is returned", || {
+        client.rss_bytes() < empty + 90 * MIB
+    });
+    assert_eq!(client.run("GET 590").text(), value);
+}

@@ -11,7 +11,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENT_POLL_MS, EVENT_STREAM_BYTES_MAX, EVENT_STREAM_IDLE_MS, PUBSUB_RPC_BYTES_SOFT,
+    BACKLOG_SHARE, EVENT_POLL_MS, EVENT_STREAM_IDLE_MS, PUBSUB_RPC_BYTES_SOFT,
 };
 use crate::node::cluster::rpc;
 use crate::node::groups::local_node::LocalNode;
@@ -23,6 +23,8 @@ use super::{EventFilter, EventKind, Poll, SharedEventFilter};
 struct Source {
     streams: BTreeMap<u64, Stream>,
     filter: SharedEventFilter,
+    /// The effective `maxmemory`. A stream ends once its unacknowledged events exceed their share of it.
+    limit_bytes: u64,
 }
 
 #[derive(Default)]
@@ -92,13 +94,14 @@ impl Source {
     }
 
     fn push(&mut self, kind: EventKind, batch: &Bytes) {
+        let bytes_max = BACKLOG_SHARE.of(self.limit_bytes);
         self.streams.retain(|_, stream| {
             if stream.filter.has(kind) {
                 stream.batches.push_back(batch.clone());
                 stream.queued_bytes += batch.len();
                 stream.pending_poll = None;
             }
-            stream.queued_bytes <= EVENT_STREAM_BYTES_MAX
+            stream.queued_bytes <= bytes_max
         });
     }
 
@@ -133,10 +136,19 @@ impl EventSource {
 
     /// Attaches the filter that the cores read. Called once, before they apply the log.
     pub fn attach_event_filter(&self, filter: SharedEventFilter) {
-        self.source.replace(Source {
-            streams: BTreeMap::new(),
-            filter,
-        });
+        let mut source = self.source.borrow_mut();
+        (source.streams, source.filter) = (BTreeMap::new(), filter);
+    }
+
+    pub fn set_memory_limit(&self, limit_bytes: u64) {
+        self.source.borrow_mut().limit_bytes = limit_bytes;
+    }
+
+    /// The size of the longest stream.
+    pub fn backlog_bytes(&self) -> usize {
+        let source = self.source.borrow();
+        let sizes = source.streams.values().map(|stream| stream.queued_bytes);
+        sizes.max().unwrap_or(0)
     }
 
     /// Called about ten times a second.
@@ -223,10 +235,8 @@ mod tests {
 
     #[test]
     fn a_stream_ends_if_it_overflows_or_is_not_polled() {
-        let (mut source, batch) = (
-            Source::default(),
-            Bytes::from(vec![0; EVENT_STREAM_BYTES_MAX / 64]),
-        );
+        let (mut source, batch) = (Source::default(), Bytes::from(vec![0; (32 << 20) / 64]));
+        source.limit_bytes = 256 << 20;
         poll(&mut source, 0);
         (0..64).for_each(|_| source.push(KIND, &batch));
         assert_eq!(poll(&mut source, 1).unwrap().0, 2);
