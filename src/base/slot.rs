@@ -15,16 +15,17 @@ pub const SLOTS: usize = 16384;
 ///
 /// The tag is the text between the first `{` and the next `}`, unless that is empty.
 pub fn slot_of(key: &[u8]) -> u16 {
-    let tag = memchr::memchr(b'{', key)
-        .and_then(|open| {
-            let rest = &key[open + 1..];
-            match memchr::memchr(b'}', rest) {
-                Some(0) | None => None,
-                Some(close) => Some(&rest[..close]),
-            }
-        })
-        .unwrap_or(key);
-    crc16(tag) & (SLOTS as u16 - 1)
+    let crc = crc16_unless(key, has_opening_brace).or_else(|| crc16_unless(tag_of(key), |_| false));
+    crc.unwrap_or(0) & (SLOTS as u16 - 1)
+}
+
+/// The hash tag of a key, or the whole key if it has none.
+fn tag_of(key: &[u8]) -> &[u8] {
+    let tag = memchr::memchr(b'{', key).and_then(|open| {
+        let rest = &key[open + 1..];
+        Some(&rest[..memchr::memchr(b'}', rest)?])
+    });
+    tag.filter(|tag| !tag.is_empty()).unwrap_or(key)
 }
 
 /// The length of a *stripe*, a range of consecutive slots that is divided among all shards. Striping keeps every shard
@@ -270,9 +271,39 @@ impl AtomicShardSet {
     }
 }
 
-fn crc16(bytes: &[u8]) -> u16 {
-    static XMODEM: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
-    XMODEM.checksum(bytes)
+static XMODEM: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
+
+/// The CRC of `bytes`, or `None` as soon as `is_rejected` is true for a word of eight of them.
+///
+/// The crate takes the last 15 bytes one at a time, which is all of a typical key. Here, the bytes that fill no word
+/// come first and are padded in front: leading zeros do not change a CRC that starts at zero.
+#[inline]
+fn crc16_unless(bytes: &[u8], is_rejected: impl Fn(u64) -> bool) -> Option<u16> {
+    let (head, words) = bytes.as_rchunks::<8>();
+    let first = match bytes.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word).unbounded_shr(64 - 8 * head.len() as u32),
+        None => head
+            .iter()
+            .fold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
+    let add = |crc: u16, word: u64| {
+        let lookups = (word ^ u64::from(crc) << 48)
+            .to_le_bytes()
+            .into_iter()
+            .zip(XMODEM.table());
+        let crc = lookups.fold(0, |crc, (byte, table)| crc ^ table[usize::from(byte)]);
+        (!is_rejected(word)).then_some(crc)
+    };
+    let mut words = words.iter().map(|word| u64::from_be_bytes(*word));
+    words.try_fold(add(0, first)?, add)
+}
+
+#[inline]
+fn has_opening_brace(word: u64) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    // Only a zero byte starts a borrow in the subtraction.
+    let differences = word ^ (ONES * b'{' as u64);
+    differences.wrapping_sub(ONES) & !differences & (ONES << 7) != 0
 }
 
 #[cfg(test)]
@@ -295,13 +326,37 @@ mod tests {
 
     #[test]
     fn slot_of_matches_the_cluster_specification() {
-        assert_eq!(crc16(b"123456789"), 0x31C3);
+        assert_eq!(slot_of(b"123456789"), 0x31C3);
         assert_eq!(slot_of(b"foo"), 12182);
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"user1000"));
-        assert_eq!(slot_of(b"foo{}{bar}"), crc16(b"foo{}{bar}") & 16383);
+        assert_eq!(
+            slot_of(b"foo{}{bar}"),
+            XMODEM.checksum(b"foo{}{bar}") & 16383
+        );
         assert_eq!(slot_of(b"foo{{bar}}zap"), slot_of(b"{bar"));
         assert_eq!(slot_of(b"foo{bar}{zap}"), slot_of(b"bar"));
         assert_eq!(slot_of(b""), 0);
+    }
+
+    #[test]
+    fn slot_of_matches_a_bytewise_crc_at_every_length_and_position_of_a_tag() {
+        let expected = |tag: &[u8]| XMODEM.checksum(tag) % SLOTS as u16;
+        for (length, seed) in (0..41).flat_map(|length| (0..256).map(move |seed| (length, seed))) {
+            let bytes = (0..length).map(|at| (seed + at * at * 37) as u8);
+            let plain =
+                Vec::from_iter(bytes.map(|byte| if b"{}".contains(&byte) { 0 } else { byte }));
+            assert_eq!(slot_of(&plain), expected(&plain), "{plain:?}");
+            for open in 0..length {
+                let mut key = plain.clone();
+                key[open] = b'{';
+                assert_eq!(slot_of(&key), expected(&key), "{key:?}");
+                let close = open + 2 + seed % 20;
+                if let Some(byte) = key.get_mut(close) {
+                    *byte = b'}';
+                    assert_eq!(slot_of(&key), expected(&key[open + 1..close]), "{key:?}");
+                }
+            }
+        }
     }
 
     #[test]

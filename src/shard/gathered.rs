@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::{ShardSet, shard_of, slot_of};
+use crate::base::slot::{ShardSet, shard_of};
 use crate::catalog::Catalog;
 use crate::command::pops::puts_elements_back;
 use crate::command::{EXEC_ID, Group, ONCE_ID, Spec, is_replicaof_command, mutation};
@@ -125,11 +125,19 @@ impl Shard {
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
         let keys = [1, 2].map(|index| args.and_then(|args| args.try_get(index)));
         let distinct_keys = [keys[0], keys[1].filter(|_| keys[1] != keys[0])];
-        let loans = distinct_keys.map(|key| {
-            let key = key?;
+        let foreign_keys = distinct_keys.map(|key| {
+            let (name, db) = (key?, usize::from(command.header.db));
+            let key = LoanKey::new(command.header.db, name);
             let owner =
-                Some(shard_of(slot_of(key), self.shards)).filter(|owner| *owner != self.id)?;
-            let loan = others[owner].lend(vec![LoanKey::new(command.header.db, key)], self.id);
+                Some(shard_of(key.slot(), self.shards)).filter(|owner| *owner != self.id)?;
+            // A loan looks up its key in both tables. The cache misses of both loans overlap this way.
+            others[owner].db(db).prefetch_bucket(name);
+            self.keyspace.db(db).prefetch_bucket(name);
+            Some((owner, key))
+        });
+        let loans = foreign_keys.map(|foreign| {
+            let (owner, key) = foreign?;
+            let loan = others[owner].lend(vec![key], self.id);
             Some((owner, self.keyspace.attach_loan(loan)))
         });
         self.execute(command, &mut [], host);

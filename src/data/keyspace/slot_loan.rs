@@ -35,6 +35,10 @@ impl LoanKey {
             name: name.into(),
         }
     }
+
+    pub fn slot(&self) -> u16 {
+        self.slot
+    }
 }
 
 fn hash_of(db: u8, name: &[u8]) -> u64 {
