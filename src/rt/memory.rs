@@ -121,7 +121,7 @@ pub fn peak_used_bytes() -> u64 {
 pub fn sample_usage(cores: usize) {
     PEAK_BYTES.fetch_max(used_bytes(), Ordering::Relaxed);
     let wasted = reclaimable_bytes(cores);
-    let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed);
+    let samples = SAMPLE_COUNT.fetch_add(1, Ordering::Relaxed) + 1;
     let lowest = LOWEST_FRAGMENTED_BYTES
         .fetch_min(wasted, Ordering::Relaxed)
         .min(wasted);
@@ -143,9 +143,14 @@ pub(super) fn wasted_bytes() -> u64 {
     })
 }
 
-/// Fragmentation: resident bytes that have been free for at least a second. O(1).
+/// Fragmentation: resident bytes that have been free for a whole second. Updated once a second. O(1).
 pub fn fragmented_bytes() -> u64 {
     FRAGMENTED_BYTES.load(Ordering::Relaxed)
+}
+
+/// The part of [`fragmented_bytes`] that has not been reclaimed since its update. O(1).
+pub fn remaining_fragmented_bytes() -> u64 {
+    fragmented_bytes().min(LOWEST_FRAGMENTED_BYTES.load(Ordering::Relaxed))
 }
 
 /// The kernel's page size: 16 or 64 KiB on some Arm and POWER systems.

@@ -150,7 +150,7 @@ impl Eviction {
         if waste::urgent_excess_bytes() > 0 {
             return 0;
         }
-        let fragmented = memory::fragmented_bytes().saturating_sub(
+        let fragmented = memory::remaining_fragmented_bytes().saturating_sub(
             FRAGMENTATION_IGNORED_BYTES_MIN.max(limit / FRAGMENTATION_IGNORED_DIVISOR),
         );
         let needed = needed + fragmented.min(limit / FRAGMENTATION_CAP_DIVISOR);

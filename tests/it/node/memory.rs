@@ -183,6 +183,30 @@ fn checkpoints_under_heavy_writes_do_not_empty_a_cache() {
     assert!(sizes.iter().min() > Some(&3500), "{sizes:?}");
 }
 
+/// Startup reads whole log segments. Their buffers stay resident for a moment, which must not count as fragmentation.
+#[test]
+fn writes_that_fit_evict_nothing_after_a_restart() {
+    let settings = "--log-segment-size 64mb --maxmemory 128mb --maxmemory-policy allkeys-lru";
+    let mut server = Server::with_cores(4, &Vec::from_iter(settings.split(' ')));
+    let value = "v".repeat(16_000);
+    let write = |client: &mut TestClient, batches: std::ops::Range<usize>| {
+        for batch in batches {
+            let lines = (0..100).map(|n| format!("SET {batch}:{n} {value}\r\n"));
+            client.send(lines.collect::<String>());
+            assert!((0..100).all(|_| client.reply() == ok()));
+        }
+    };
+    let mut client = server.client();
+    write(&mut client, 0..50);
+    assert_eq!(client.run("SAVE"), ok());
+    server.stop(libc::SIGTERM);
+    server.launch();
+    let mut client = server.client();
+    let keys = client.run("DBSIZE").int();
+    write(&mut client, 50..64);
+    assert_eq!(client.run("DBSIZE").int(), keys + 1400);
+}
+
 #[test]
 fn a_key_from_a_checkpoint_does_not_rank_below_a_new_key_under_lfu() {
     let args = ["--maxmemory-policy", "allkeys-lfu", "--lfu-decay-time", "0"];
