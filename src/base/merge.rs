@@ -3,8 +3,8 @@
 //!
 //! Each shard sends batches of items sorted by key version (the position of the write in the log), together with its
 //! applied log index. The merged output is complete up to the lowest applied index of all shards. Later items are
-//! buffered; their number is bounded by how far one shard can run ahead of another. A shard that has applied all that
-//! was routed to it holds nothing back, so it need not be woken for other shards' entries.
+//! buffered, and the state machine applies no further entries while they are too many. A shard that has applied all
+//! that was routed to it holds nothing back, so it need not be woken for other shards' entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,6 +17,9 @@ use crate::base::slot::ShardSet;
 pub trait Batch {
     /// The version of the item at `position`, or `None` at the end. The first item is at 0.
     fn version_at(&self, position: usize) -> Option<Version>;
+
+    /// The memory that the items take.
+    fn size_bytes(&self) -> usize;
 }
 
 /// The log index of the last entry that was routed to any shard, and then that of the last one for each shard.
@@ -38,6 +41,7 @@ impl RoutedIndexes {
 pub struct ShardMerger<B> {
     inputs: Vec<ShardInput<B>>,
     routed: RoutedIndexes,
+    buffered_bytes: usize,
 }
 
 struct ShardInput<B> {
@@ -57,6 +61,7 @@ impl<B: Batch> ShardMerger<B> {
         ShardMerger {
             inputs: (0..shards).map(input).collect(),
             routed: RoutedIndexes((0..=shards).map(|_| AtomicU64::new(0)).collect()),
+            buffered_bytes: 0,
         }
     }
 
@@ -72,6 +77,7 @@ impl<B: Batch> ShardMerger<B> {
         };
         input.applied_index = input.applied_index.max(Some(applied));
         if batch.version_at(0).is_some() {
+            self.buffered_bytes += batch.size_bytes();
             input.batches.push_back(batch);
         }
         let last_routed = self.routed.0[0].load(Ordering::Acquire);
@@ -91,8 +97,14 @@ impl<B: Batch> ShardMerger<B> {
             .flatten()
     }
 
+    /// The size of the batches that have items left.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
+    }
+
     /// Drops the buffered items, but keeps each shard's applied index.
     pub fn clear(&mut self) {
+        self.buffered_bytes = 0;
         for input in &mut self.inputs {
             input.batches.clear();
             input.position = 0;
@@ -114,6 +126,7 @@ impl<B: Batch> ShardMerger<B> {
             };
             input.position = take(version, &input.batches[0], input.position);
             if input.batches[0].version_at(input.position).is_none() {
+                self.buffered_bytes -= input.batches[0].size_bytes();
                 input.batches.pop_front();
                 input.position = 0;
             }
@@ -128,6 +141,10 @@ mod tests {
     impl Batch for () {
         fn version_at(&self, _: usize) -> Option<Version> {
             None
+        }
+
+        fn size_bytes(&self) -> usize {
+            0
         }
     }
 

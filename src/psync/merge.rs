@@ -33,8 +33,7 @@ pub struct StreamChunk {
     pub ends_at_checkpoint: bool,
 }
 
-/// Merges the shards' changes in log order. It buffers only what one shard has applied ahead of another. That amount is
-/// bounded by the limit on committed but unapplied writes.
+/// Merges the shards' changes in log order. It buffers only what one shard has applied ahead of another.
 pub(super) struct ChangeMerger {
     merge: ShardMerger<PropagationBuffer>,
     /// Everything up to this log index has been emitted.
@@ -61,6 +60,10 @@ impl ChangeMerger {
 
     pub fn routed_indexes(&self) -> RoutedIndexes {
         self.merge.routed_indexes()
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.merge.buffered_bytes()
     }
 
     /// Discards the buffered changes and pending checkpoints, but keeps each shard's progress.

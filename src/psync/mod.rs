@@ -86,6 +86,11 @@ impl ReplicationStreams {
         self.merger.borrow().routed_indexes()
     }
 
+    /// The size of the changes that wait for a slower shard.
+    pub fn unmerged_bytes(&self) -> usize {
+        self.merger.borrow().buffered_bytes()
+    }
+
     /// Attaches a replica, and returns whether a partial resync is possible. If not, it needs a checkpoint that starts
     /// after [`HasReplicas`] is set.
     fn attach(&self, request: StreamRequest, now_ms: u64) -> (Replica, bool) {
@@ -179,6 +184,9 @@ impl ReplicationStreams {
             }
             stream.is_active()
         });
+        if !self.has_streams() && self.unmerged_bytes() > 0 {
+            self.merger.borrow_mut().reset();
+        }
         (self.has_streams(), waiting)
     }
 

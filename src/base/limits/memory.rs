@@ -35,9 +35,17 @@ pub const WRITES_IN_FLIGHT_SHARE: MemoryShare = MemoryShare {
     bytes_max: 64 * MIB,
 };
 
-/// A queue that fills only while a disk or another node stalls, and drops data at its bound: the changes for the change
-/// feed, the pub/sub messages for unresponsive nodes, and each kind of key event for other Raft groups. The maximum is
-/// twice Redis' output buffer limit for a subscriber, or about a million events.
+/// The changes that wait for a slower shard or for the disk, at which no further entry is applied. It holds for the
+/// change feed, and for the stream to Redis replicas.
+pub const UNMERGED_CHANGES_SHARE: MemoryShare = MemoryShare {
+    divisor: 16,
+    bytes_min: 4 * MIB,
+    bytes_max: super::CHANGE_FEED_QUEUED_BYTES_MAX / 2,
+};
+
+/// A queue for other nodes that drops data at its bound: the pub/sub messages for unresponsive nodes, and each kind of
+/// key event for other Raft groups. The maximum is twice Redis' output buffer limit for a subscriber, or about a
+/// million events.
 pub const BACKLOG_SHARE: MemoryShare = MemoryShare {
     divisor: 8,
     bytes_min: 16 * MIB,

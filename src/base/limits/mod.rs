@@ -539,6 +539,11 @@ pub const CHECKPOINT_INSTALL_CHUNKS: usize = 4;
 /// which polls them ten times a second.
 pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 
+/// The maximum size of the key changes queued for the thread that writes the change feed (the stored record of key
+/// changes). If a slow disk or a single huge entry makes the queue exceed this, the feed restarts after that point and
+/// reports a gap to its consumers.
+pub const CHANGE_FEED_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// Size of one change feed file: an eighth of `change-feed-size`, within these bounds. One file is read completely at
 /// startup.
 pub const CHANGE_FEED_FILE_BYTES_MIN: u64 = 64 * 1024;

@@ -102,6 +102,10 @@ impl Batch for PropagationBuffer {
     fn version_at(&self, index: usize) -> Option<Version> {
         self.commands.get(index).map(|meta| meta.version)
     }
+
+    fn size_bytes(&self) -> usize {
+        self.bytes.len() + size_of_val(&*self.commands)
+    }
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::Sender;
 
 use crate::base::key_version::Version;
-use crate::base::limits::{BACKLOG_SHARE, CHANGE_FEED_PROGRESS_QUEUED_MAX};
+use crate::base::limits::{CHANGE_FEED_PROGRESS_QUEUED_MAX, CHANGE_FEED_QUEUED_BYTES_MAX};
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 
 use super::position::LogHistory;
+use super::queue::FeedQueue;
 use super::writer::WriterMessage;
 
 /// Set in the database number of an encoded change if the event affects the entire database instead of one key.
@@ -38,11 +39,7 @@ pub(super) struct ShardReport {
 pub struct ChangeBuffer {
     report: ShardReport,
     sender: Sender<WriterMessage>,
-    /// The total size of the changes that all shards have sent and the writer has not consumed yet.
-    queued_bytes: Arc<AtomicUsize>,
-    /// If a slow disk or a single huge entry makes the queue exceed this, the feed restarts after that point and reports
-    /// a gap to its consumers.
-    queued_bytes_max: usize,
+    queue: Arc<FeedQueue>,
     consumer_count: Arc<AtomicUsize>,
     /// Some changes up to this log index were lost, so further changes up to it are not recorded either.
     last_lost_index: u64,
@@ -55,7 +52,7 @@ impl ChangeBuffer {
     pub(super) fn new(
         shard: usize,
         sender: Sender<WriterMessage>,
-        queued_bytes: Arc<AtomicUsize>,
+        queue: Arc<FeedQueue>,
         consumer_count: Arc<AtomicUsize>,
     ) -> ChangeBuffer {
         ChangeBuffer {
@@ -64,19 +61,13 @@ impl ChangeBuffer {
                 ..ShardReport::default()
             },
             sender,
-            queued_bytes,
-            queued_bytes_max: BACKLOG_SHARE.bytes_max,
+            queue,
             consumer_count,
             last_lost_index: 0,
             last_reported_index: None,
             history: LogHistory::default(),
             is_withheld: false,
         }
-    }
-
-    /// Applies the effective `maxmemory`.
-    pub fn set_memory_limit(&mut self, limit_bytes: u64) {
-        self.queued_bytes_max = BACKLOG_SHARE.of(limit_bytes);
     }
 
     pub fn has_consumers(&self) -> bool {
@@ -97,8 +88,7 @@ impl ChangeBuffer {
         if index <= self.last_lost_index || (key.is_none() && shard != 0) {
             return;
         }
-        let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
-        if queued_bytes + self.report.changes.len() > self.queued_bytes_max {
+        if self.queued_bytes() + self.report.changes.len() > CHANGE_FEED_QUEUED_BYTES_MAX {
             return self.mark_lost(index);
         }
         let (flag, key) = match key {
@@ -204,7 +194,7 @@ impl ChangeBuffer {
 
     /// The size of all shards' changes that the writer has yet to write.
     pub fn queued_bytes(&self) -> usize {
-        self.queued_bytes.load(Ordering::Relaxed)
+        self.queue.bytes.load(Ordering::Relaxed)
     }
 
     /// Sends the buffered changes and the applied index to the writer. A report without changes is deferred while the
@@ -227,7 +217,8 @@ impl ChangeBuffer {
             ..ShardReport::default()
         };
         let report = std::mem::replace(&mut self.report, next);
-        self.queued_bytes
+        self.queue
+            .bytes
             .fetch_add(report.changes.len(), Ordering::Relaxed);
         // The send fails only if the writer has exited.
         let _ = self.sender.send(WriterMessage::Report(report));
@@ -249,20 +240,5 @@ mod tests {
         assert!(
             matches!(receiver.try_recv(), Ok(WriterMessage::Report(report)) if report.applied_index == last)
         );
-    }
-
-    #[test]
-    fn the_queue_of_a_stalled_writer_takes_a_share_of_maxmemory() {
-        for (limit_mib, queued_mib) in [(0, 64), (256, 32), (8, 16)] {
-            let (sender, _stalled) = crossbeam::channel::unbounded();
-            let mut buffer = ChangeBuffer::new(0, sender, Arc::default(), Arc::default());
-            buffer.set_memory_limit(limit_mib << 20);
-            for index in 1..=1100 {
-                buffer.record((Version::new(index, 0).0, 0), 0, "set", Some(&[0; 1 << 16]));
-                buffer.report_applied(index);
-            }
-            assert_eq!(buffer.queued_bytes() >> 20, queued_mib);
-            assert_eq!(buffer.last_lost_index, 1100);
-        }
     }
 }

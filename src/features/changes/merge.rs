@@ -10,8 +10,6 @@ pub(super) struct ChangeMerger {
     shard_merger: ShardMerger<ShardReport>,
     /// The applied log index in each shard's first report.
     first_reported_indexes: Vec<Option<u64>>,
-    /// The total size of the fully consumed reports, which the writer subtracts from its count of queued bytes.
-    pub freed_bytes: usize,
 }
 
 /// The encoded changes of one log index.
@@ -26,12 +24,15 @@ impl ChangeMerger {
         ChangeMerger {
             shard_merger: ShardMerger::new(shards),
             first_reported_indexes: vec![None; shards],
-            freed_bytes: 0,
         }
     }
 
     pub fn routed_indexes(&self) -> RoutedIndexes {
         self.shard_merger.routed_indexes()
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.shard_merger.buffered_bytes()
     }
 
     pub fn add(&mut self, report: ShardReport) {
@@ -69,11 +70,7 @@ impl ChangeMerger {
                         changes: change.to_vec(),
                     }),
                 }
-                let end = offset + CHANGE_HEADER_BYTES + change.len();
-                if end == report.changes.len() {
-                    self.freed_bytes += end;
-                }
-                end
+                offset + CHANGE_HEADER_BYTES + change.len()
             });
         merged
     }
@@ -92,6 +89,10 @@ impl ShardReport {
 impl Batch for ShardReport {
     fn version_at(&self, offset: usize) -> Option<Version> {
         self.change_at(offset).map(|(version, _)| version)
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.changes.len()
     }
 }
 

@@ -36,8 +36,8 @@
 //! - At startup, a node truncates the feed and writes it again as it replays its log. So the files never keep the
 //!   changes of log entries that were lost in a crash.
 //! - A quarantined node serves no changes. It tells each consumer of a gap, and ends its feed.
-//! - No core waits for the writer thread. If the writer's queue is full, changes are dropped, and all consumers are
-//!   told of the gap.
+//! - No core blocks on the writer thread. While its queue is long, further entries stay in the log, unless the writer
+//!   has stalled. If the queue is full, changes are dropped, and all consumers are told of the gap.
 //! - A slow consumer causes no buffering or backpressure, because it reads from the files.
 //!
 //! Event names are defined in `features/pubsub/notifications.rs`, and access control in `api/http/`.
@@ -47,11 +47,13 @@ mod consumer;
 mod files;
 mod merge;
 mod position;
+mod queue;
 mod writer;
 
 pub use buffer::ChangeBuffer;
 pub use consumer::{Consumer, Cursor, FeedResponse};
 pub use position::group_of_position;
+pub use queue::FeedQueue;
 pub use writer::FeedWriter;
 
 use std::fmt;

@@ -18,6 +18,7 @@ use super::consumer::{Consumer, FeedRequest};
 use super::files::FeedFiles;
 use super::merge::ChangeMerger;
 use super::position::HistoryTimeline;
+use super::queue::FeedQueue;
 
 const FSYNC_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -33,7 +34,7 @@ pub(super) enum WriterMessage {
 #[derive(Clone)]
 pub struct FeedWriter {
     sender: Sender<WriterMessage>,
-    queued_bytes: Arc<AtomicUsize>,
+    pub queue: Arc<FeedQueue>,
     consumer_count: Arc<AtomicUsize>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
     pub routed_indexes: RoutedIndexes,
@@ -46,7 +47,7 @@ impl FeedWriter {
     /// The folder is unusable, or the thread cannot be spawned.
     pub fn start(folder: &Path, bytes_max: u64, shards: usize) -> io::Result<FeedWriter> {
         let (sender, receiver) = unbounded();
-        let queued_bytes = Arc::<AtomicUsize>::default();
+        let queue = Arc::<FeedQueue>::default();
         let thread = WriterThread {
             files: FeedFiles::open(folder, bytes_max)?,
             merger: ChangeMerger::new(shards),
@@ -56,13 +57,13 @@ impl FeedWriter {
             last_lost_index: 0,
             has_io_error: false,
             is_withheld: false,
-            queued_bytes: queued_bytes.clone(),
+            queue: queue.clone(),
         };
         let routed_indexes = thread.merger.routed_indexes();
         let thread = rt::spawn_thread("changes", move || thread.run(&receiver))?;
         Ok(FeedWriter {
             sender,
-            queued_bytes,
+            queue,
             consumer_count: Arc::default(),
             thread: Arc::new(Mutex::new(Some(thread))),
             routed_indexes,
@@ -74,7 +75,7 @@ impl FeedWriter {
         ChangeBuffer::new(
             shard,
             self.sender.clone(),
-            self.queued_bytes.clone(),
+            self.queue.clone(),
             self.consumer_count.clone(),
         )
     }
@@ -111,7 +112,7 @@ struct WriterThread {
     has_io_error: bool,
     /// The node is quarantined, so its changes may be wrong.
     is_withheld: bool,
-    queued_bytes: Arc<AtomicUsize>,
+    queue: Arc<FeedQueue>,
 }
 
 impl WriterThread {
@@ -147,8 +148,12 @@ impl WriterThread {
             }
             // After an error, retry only once per sync interval.
             if !self.has_io_error || sync_due {
+                self.queue.on_write_start();
                 self.has_io_error = match self.write_and_respond(sync_due) {
-                    Ok(()) => false,
+                    Ok(()) => {
+                        self.queue.on_write_success();
+                        false
+                    }
                     Err(error) => {
                         if !self.has_io_error {
                             tracing::error!("change feed stalled: {error}");
@@ -192,12 +197,13 @@ impl WriterThread {
                 "change feed reset: changes up to index {lost} are lost; consumers must resync"
             );
         }
+        let buffered_bytes = self.merger.buffered_bytes();
         let mut records = self.merger.take_records(complete);
         for record in &mut records {
             record.index = self.timeline.position(record.index);
         }
-        let freed = std::mem::take(&mut self.merger.freed_bytes);
-        self.queued_bytes.fetch_sub(freed, Ordering::Relaxed);
+        let freed = buffered_bytes - self.merger.buffered_bytes();
+        self.queue.bytes.fetch_sub(freed, Ordering::Relaxed);
         self.files
             .write(&records, self.timeline.position(complete))?;
         if sync_due {

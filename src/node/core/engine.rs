@@ -220,6 +220,11 @@ impl DefaultGuarantees {
 
 fn attach_shared_state(raft: &RaftCore, shared: &SharedState, config: &Config) {
     raft.sequencer.set_memory_usage(shared.memory.clone());
+    if let Some(feed) = &shared.change_feed {
+        raft.state_machine
+            .feed_queue
+            .get_or_init(|| feed.queue.clone());
+    }
     if let Some(cluster) = &raft.cluster {
         cluster.rpc.scripts.replace(shared.scripts.clone());
         if config.is_witness() {
@@ -556,6 +561,9 @@ impl Engine {
         if let Some(shard) = &mut self.shard {
             shard.set_memory_limit(limit_bytes);
         }
+        if let Some(raft) = &self.raft {
+            raft.state_machine.memory_limit_bytes.set(limit_bytes);
+        }
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         // Notifications, scripts' messages and the change feed come from this node's data.
         let is_quarantined = self.is_quarantined();
@@ -564,7 +572,6 @@ impl Engine {
         }
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
             change_buffer.set_withheld(is_quarantined);
-            change_buffer.set_memory_limit(limit_bytes);
         }
     }
 

@@ -4,7 +4,7 @@
 //! last shard drops its payload, whichever queue it waits in. While the backlog is full, further entries stay in the
 //! log.
 //!
-//! This cannot deadlock: every shard gets every admitted entry, and no entry needs a later one to finish. Reads,
+//! This cannot deadlock: the shards get every admitted entry, and no entry needs a later one to finish. Reads,
 //! checkpoints and checkpoint installs do not count towards the backlog. An entry of any size is admitted unless the
 //! backlog is full.
 
@@ -64,6 +64,10 @@ impl Backlog {
             bytes,
             shared: self.0.clone(),
         })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.bytes.load(SeqCst) == 0
     }
 
     /// Whether the backlog is neither full nor closed.

@@ -1,7 +1,7 @@
 //! The Raft state machine adapter: passes committed entries to the sequencer, which hands them to the shards, and
 //! builds, exports and installs checkpoints.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -14,7 +14,10 @@ use futures::stream::StreamExt;
 
 use crate::base::clock;
 use crate::base::error::{DIVERGED_MESSAGE, Unavailable};
-use crate::base::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS};
+use crate::base::limits::{
+    CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS, UNMERGED_CHANGES_SHARE,
+};
+use crate::features::changes::FeedQueue;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::groups::{GROUP_MAP_KEY, load_stored_map};
 use crate::node::order::sequencer::Sequencer;
@@ -51,6 +54,10 @@ pub struct StateMachine {
     pub saves: SaveRequests,
     /// The Redis replicas that replicate from this node with `PSYNC`.
     pub replicas: Rc<ReplicationStreams>,
+    /// Set if the change feed is enabled.
+    pub feed_queue: OnceCell<Arc<FeedQueue>>,
+    /// The effective `maxmemory`.
+    pub memory_limit_bytes: Cell<u64>,
     /// A local checkpoint is running.
     is_writing_checkpoint: Cell<bool>,
     is_finishing_checkpoint: Cell<bool>,
@@ -123,6 +130,8 @@ impl StateMachine {
             incoming: IncomingCheckpoint::default(),
             saves: SaveRequests::default(),
             replicas: ReplicationStreams::new(shards).into(),
+            feed_queue: OnceCell::new(),
+            memory_limit_bytes: Cell::new(0),
             is_writing_checkpoint: Cell::new(false),
             is_finishing_checkpoint: Cell::new(false),
             shards,
@@ -133,6 +142,15 @@ impl StateMachine {
             withholds_checkpoint: Cell::new(false),
             log: None,
         }
+    }
+
+    /// Whether too many changes wait for a slower shard, or for the change feed's writer. The backlog does not bound
+    /// them, because a slow shard does not get the other shards' entries.
+    fn waits_for_merge(&self) -> bool {
+        let bytes_max = UNMERGED_CHANGES_SHARE.of(self.memory_limit_bytes.get());
+        let feed_queue = self.feed_queue.get();
+        feed_queue.is_some_and(|queue| queue.should_wait(bytes_max))
+            || self.replicas.unmerged_bytes() > bytes_max && !self.backlog.is_empty()
     }
 
     /// Asserts that entries are applied once each, in order, without gaps.
@@ -427,13 +445,16 @@ impl Applier for StateMachine {
     }
 
     fn has_capacity(&self) -> bool {
-        self.backlog.has_capacity() && self.sequencer.has_capacity()
+        self.backlog.has_capacity() && self.sequencer.has_capacity() && !self.waits_for_merge()
     }
 
     fn wait_for_capacity(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async {
             // Yield, so that this core's event loop can drain the sequencer's queue.
             crate::rt::yield_now().await;
+            if self.waits_for_merge() {
+                crate::rt::sleep(Duration::from_millis(1)).await;
+            }
             self.backlog.wait_for_capacity().await
         })
     }

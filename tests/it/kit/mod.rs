@@ -22,6 +22,7 @@ mod seed;
 mod server;
 #[path = "../../../src/rt/skip.rs"]
 mod skip;
+mod slow_shard;
 mod tcp_proxy;
 mod value;
 mod volume;
@@ -41,6 +42,7 @@ pub use s3_server::S3Server;
 pub use seed::{SeededRng, long_run_count, seed_from_env};
 pub use server::Server;
 pub use skip::skip;
+pub use slow_shard::write_beside_a_slow_shard;
 pub use tcp_proxy::TcpProxy;
 pub use value::{Value, bulk, command, encode, error, field, format_reply, integer, ok};
 pub use volume::Volume;

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::{HttpClient, HttpResponse, start_http_server};
-use crate::kit::ok;
+use crate::kit::{ok, write_beside_a_slow_shard};
 
 /// A stream of server-sent events. Each has a name, an id and JSON data.
 pub struct EventStream(BufReader<TcpStream>);
@@ -93,6 +93,26 @@ fn the_change_feed_streams_changes_and_resumes_after_a_server_crash() {
         EventStream::open(&client, &from).read_until_key("last"),
         received
     );
+}
+
+#[test]
+fn neither_a_slow_shard_nor_a_long_replay_causes_a_gap() {
+    let (mut server, client) =
+        start_http_server(&["--change-feed-size", "1gb", "--maxmemory", "128mb"]);
+    server.kill();
+    server.launch_with_cores(4);
+    write_beside_a_slow_shard(&server);
+    for restarts in [false, true] {
+        if restarts {
+            server.kill();
+            server.launch();
+        }
+        let mut events = EventStream::open(&client, "/v1/changes");
+        assert_eq!(server.client().run("SET last 1"), ok());
+        events.read_until_key("last");
+        let mut oldest = EventStream::open(&client, "/v1/changes?from=1");
+        assert_eq!(oldest.read_until_key("{a}").len(), 1);
+    }
 }
 
 /// The feed requires `SCAN` permission, shows only keys that the user may access, and ends when the user is disabled.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::kit::{
     Cluster, Connection, Redis, SeededRng, Server, TEST_TIMEOUT, TcpProxy, Value, bulk, eventually,
-    field, for_each_core_count, format_reply, ok,
+    field, for_each_core_count, format_reply, ok, write_beside_a_slow_shard,
 };
 
 use super::data::fill_randomly;
@@ -295,6 +295,27 @@ fn a_slow_replica_is_disconnected() {
             .unwrap();
         stalled.read_to_end().is_ok() || stalled.send(b"\n").is_err()
     });
+}
+
+#[test]
+fn the_stream_for_replicas_takes_bounded_memory_behind_a_slow_shard() {
+    let limit = "replica 4mb 0 0";
+    let args = [
+        "--client-output-buffer-limit",
+        limit,
+        "--maxmemory",
+        "128mb",
+    ];
+    let server = Server::with_cores(4, &args);
+    // The stream outlasts the replica, for a partial resync.
+    let _stalled = connect_stalled_replica(server.port());
+    write_beside_a_slow_shard(&server);
+    let peak: u64 = server
+        .client()
+        .info_field("used_memory_peak")
+        .parse()
+        .unwrap();
+    assert!(peak < 64 << 20, "{peak}");
 }
 
 #[test]
