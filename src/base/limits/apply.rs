@@ -40,5 +40,5 @@ pub const CROSS_SHARD_KEY_NS: u64 = 250;
 /// that contain no key changes, only the shard's applied log index.
 pub const CHANGE_FEED_PROGRESS_QUEUED_MAX: usize = 4096;
 
-/// How long a write of the change feed may take, or fail, before the log is applied without waiting for it.
+/// How long a write of the change feed may take before the log is applied without waiting for it.
 pub const CHANGE_FEED_STALL_MS: u64 = 2000;

@@ -540,7 +540,7 @@ pub const CHECKPOINT_INSTALL_CHUNKS: usize = 4;
 pub const CONNECTION_EVENTS_MAX: usize = 100_000;
 
 /// The maximum size of the key changes queued for the thread that writes the change feed (the stored record of key
-/// changes). If a slow disk or a single huge entry makes the queue exceed this, the feed restarts after that point and
+/// changes). If the entries that are being applied make the queue exceed this, the feed restarts after that point and
 /// reports a gap to its consumers.
 pub const CHANGE_FEED_QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 

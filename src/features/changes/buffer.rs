@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam::channel::Sender;
 
 use crate::base::key_version::Version;
-use crate::base::limits::{CHANGE_FEED_PROGRESS_QUEUED_MAX, CHANGE_FEED_QUEUED_BYTES_MAX};
+use crate::base::limits::CHANGE_FEED_PROGRESS_QUEUED_MAX;
 use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 
@@ -88,7 +88,7 @@ impl ChangeBuffer {
         if index <= self.last_lost_index || (key.is_none() && shard != 0) {
             return;
         }
-        if self.queued_bytes() + self.report.changes.len() > CHANGE_FEED_QUEUED_BYTES_MAX {
+        if self.queue.is_full(self.report.changes.len()) {
             return self.mark_lost(index);
         }
         let (flag, key) = match key {

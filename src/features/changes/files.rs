@@ -199,6 +199,8 @@ impl FeedFiles {
 
     /// Deletes all files and continues after `index`.
     pub fn reset(&mut self, index: u64) -> io::Result<()> {
+        // An open file keeps its disk space after it is deleted.
+        self.newest_file = None;
         while let Some(segment) = self.segments.front().copied() {
             match fs::remove_file(self.path(segment)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -223,7 +225,11 @@ impl FeedFiles {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         let file = options.open(self.path(segment))?;
-        file.write_all_at(&MAGIC, 0)?;
+        if let Err(error) = file.write_all_at(&MAGIC, 0) {
+            // If this fails too, the next startup removes the file.
+            let _ = fs::remove_file(self.path(segment));
+            return Err(error);
+        }
         (
             self.newest_file,
             self.progress_record_offset,

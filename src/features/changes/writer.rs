@@ -16,7 +16,7 @@ use crate::rt;
 use super::buffer::{ChangeBuffer, ShardReport};
 use super::consumer::{Consumer, FeedRequest};
 use super::files::FeedFiles;
-use super::merge::ChangeMerger;
+use super::merge::{ChangeMerger, MergedRecord};
 use super::position::HistoryTimeline;
 use super::queue::FeedQueue;
 
@@ -118,6 +118,7 @@ struct WriterThread {
 impl WriterThread {
     fn run(mut self, receiver: &Receiver<WriterMessage>) {
         let (mut last_sync, mut is_shutdown) = (Instant::now(), false);
+        let queue = self.queue.clone();
         while !is_shutdown {
             match receiver.recv_timeout(FSYNC_INTERVAL) {
                 Ok(first) => {
@@ -146,14 +147,13 @@ impl WriterThread {
             if sync_due {
                 last_sync = Instant::now();
             }
+            // Taken after an error too, so that they do not fill the memory. The next reset reports them as lost.
+            let records = self.take_complete_records();
             // After an error, retry only once per sync interval.
             if !self.has_io_error || sync_due {
-                self.queue.on_write_start();
-                self.has_io_error = match self.write_and_respond(sync_due) {
-                    Ok(()) => {
-                        self.queue.on_write_success();
-                        false
-                    }
+                let result = queue.while_writing(|| self.write_and_respond(&records, sync_due));
+                self.has_io_error = match result {
+                    Ok(()) => false,
                     Err(error) => {
                         if !self.has_io_error {
                             tracing::error!("change feed stalled: {error}");
@@ -175,8 +175,23 @@ impl WriterThread {
         self.merger.add(report);
     }
 
-    /// Writes the changes up to the highest log index that all shards have reported, then responds to consumers.
-    fn write_and_respond(&mut self, sync_due: bool) -> io::Result<()> {
+    /// Takes the changes up to the highest log index that all shards have reported.
+    fn take_complete_records(&mut self) -> Vec<MergedRecord> {
+        let Some(complete) = self.merger.min_reported_index() else {
+            return Vec::new();
+        };
+        let buffered_bytes = self.merger.buffered_bytes();
+        let mut records = self.merger.take_records(complete);
+        for record in &mut records {
+            record.index = self.timeline.position(record.index);
+        }
+        let freed = buffered_bytes - self.merger.buffered_bytes();
+        self.queue.bytes.fetch_sub(freed, Ordering::Relaxed);
+        records
+    }
+
+    /// Writes the `records` that were just taken, then responds to consumers.
+    fn write_and_respond(&mut self, records: &[MergedRecord], sync_due: bool) -> io::Result<()> {
         let (Some(first), Some(complete)) =
             (self.merger.start_index(), self.merger.min_reported_index())
         else {
@@ -186,7 +201,7 @@ impl WriterThread {
             self.files.resume(self.timeline.position(first))?;
             self.has_resumed_files = true;
         }
-        // If the previous call failed, the changes that it took from the merger are lost.
+        // If the previous call failed, the changes taken from the merger since are lost.
         let lost = self.timeline.position(match self.has_io_error {
             true => self.last_lost_index.max(complete),
             false => self.last_lost_index,
@@ -197,15 +212,8 @@ impl WriterThread {
                 "change feed reset: changes up to index {lost} are lost; consumers must resync"
             );
         }
-        let buffered_bytes = self.merger.buffered_bytes();
-        let mut records = self.merger.take_records(complete);
-        for record in &mut records {
-            record.index = self.timeline.position(record.index);
-        }
-        let freed = buffered_bytes - self.merger.buffered_bytes();
-        self.queue.bytes.fetch_sub(freed, Ordering::Relaxed);
         self.files
-            .write(&records, self.timeline.position(complete))?;
+            .write(records, self.timeline.position(complete))?;
         if sync_due {
             self.files.sync()?;
         }

@@ -562,7 +562,7 @@ impl Engine {
             shard.set_memory_limit(limit_bytes);
         }
         if let Some(raft) = &self.raft {
-            raft.state_machine.memory_limit_bytes.set(limit_bytes);
+            raft.state_machine.set_memory_limit(limit_bytes);
         }
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         // Notifications, scripts' messages and the change feed come from this node's data.

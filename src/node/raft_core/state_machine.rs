@@ -57,7 +57,7 @@ pub struct StateMachine {
     /// Set if the change feed is enabled.
     pub feed_queue: OnceCell<Arc<FeedQueue>>,
     /// The effective `maxmemory`.
-    pub memory_limit_bytes: Cell<u64>,
+    memory_limit_bytes: Cell<u64>,
     /// A local checkpoint is running.
     is_writing_checkpoint: Cell<bool>,
     is_finishing_checkpoint: Cell<bool>,
@@ -144,12 +144,20 @@ impl StateMachine {
         }
     }
 
+    /// Applies the effective `maxmemory`.
+    pub fn set_memory_limit(&self, limit_bytes: u64) {
+        self.memory_limit_bytes.set(limit_bytes);
+        if let Some(queue) = self.feed_queue.get() {
+            queue.set_memory_limit(limit_bytes);
+        }
+    }
+
     /// Whether too many changes wait for a slower shard, or for the change feed's writer. The backlog does not bound
     /// them, because a slow shard does not get the other shards' entries.
     fn waits_for_merge(&self) -> bool {
         let bytes_max = UNMERGED_CHANGES_SHARE.of(self.memory_limit_bytes.get());
         let feed_queue = self.feed_queue.get();
-        feed_queue.is_some_and(|queue| queue.should_wait(bytes_max))
+        feed_queue.is_some_and(|queue| queue.should_wait())
             || self.replicas.unmerged_bytes() > bytes_max && !self.backlog.is_empty()
     }
 

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::{HttpClient, HttpResponse, start_http_server};
-use crate::kit::{ok, write_beside_a_slow_shard};
+use crate::kit::{Volume, command, eventually, integer, ok, write_beside_a_slow_shard};
 
 /// A stream of server-sent events. Each has a name, an id and JSON data.
 pub struct EventStream(BufReader<TcpStream>);
@@ -113,6 +113,60 @@ fn neither_a_slow_shard_nor_a_long_replay_causes_a_gap() {
         let mut oldest = EventStream::open(&client, "/v1/changes?from=1");
         assert_eq!(oldest.read_until_key("{a}").len(), 1);
     }
+}
+
+#[test]
+fn a_stalled_full_or_failed_feed_volume_costs_no_keys_and_the_feed_recovers() {
+    let args = "--change-feed-size 1gb --maxmemory 64mb --maxmemory-policy allkeys-lru";
+    let (mut server, client) = start_http_server(&Vec::from_iter(args.split(' ')));
+    let Some(volume) = Volume::mount(16) else {
+        return;
+    };
+    server.kill();
+    let (folder, target) = (
+        server.directory().join("data/changes"),
+        volume.path().join("feed"),
+    );
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::create_dir(&target).unwrap();
+    let link = || std::os::unix::fs::symlink(&target, &folder).unwrap();
+    link();
+    server.launch();
+    let mut writer = server.client();
+    assert_eq!(writer.run("SET kept 1"), ok());
+    // 80 MB of changes, from a small log.
+    let mut overflow = || {
+        let script = "return redis.call('SET', string.rep('k', 100000), 1)";
+        for _ in 0..80 {
+            writer.send(command(&["EVAL", script, "0"]).repeat(10));
+            assert_eq!(writer.replies(10), vec![ok(); 10]);
+        }
+        assert_eq!(writer.run("EXISTS kept"), integer(1));
+    };
+    let expect_recovery = || {
+        // A consumer that connects before the reset is told of the gap.
+        eventually("a change in the feed", || {
+            let mut stream = client.send("GET /v1/changes", b"");
+            let status = HttpResponse::read_headers(&mut stream).unwrap().status;
+            assert_eq!(server.client().run("SET last 1"), ok());
+            status == 200 && EventStream(stream).next().0 == "changes"
+        });
+        assert_eq!(client.request("GET /v1/changes?from=1").status, 410);
+    };
+
+    // The feed fills the volume, and can continue only if deleting its files frees it.
+    overflow();
+    expect_recovery();
+
+    volume.freeze();
+    overflow();
+    volume.thaw();
+    expect_recovery();
+
+    std::fs::remove_file(&folder).unwrap();
+    overflow();
+    link();
+    expect_recovery();
 }
 
 /// The feed requires `SCAN` permission, shows only keys that the user may access, and ends when the user is disabled.
