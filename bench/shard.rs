@@ -12,7 +12,7 @@ use quorate::data::keyspace::ScanOrderRange;
 use quorate::data::value::Digest;
 use quorate::net::resp::{Args, Protocol, Reply};
 use quorate::shard::{
-    BatchOrigin, Caller, DeliveredBatch, Delivery, Host, Shard, ShardMessage, WaiterId,
+    BatchOrigin, Caller, CallerPath, DeliveredBatch, Delivery, Host, Shard, ShardMessage, WaiterId,
 };
 
 /// A stand-in for the event loop that hosts a shard. It buffers replies and records command metrics like the real one.
@@ -82,7 +82,7 @@ fn delivery_of_sets(count: usize) -> Arc<Delivery> {
             seq: number as u32,
             core: 0,
             is_read: false,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             protocol: Protocol::Resp2,
         });
     }

@@ -38,6 +38,8 @@ BENCHMARKS = {
     "cores-one-client": Benchmark("perf/cores BINARY --cells"),
     "three-nodes": Benchmark(f"{RUN} --pairs 3 --cells cluster-set,cluster-get,P=1,P=16"),
     "distance": Benchmark("perf/distance BINARY"),
+    "round-trips": Benchmark("perf/round-trips BINARY"),
+    "replicated": Benchmark("perf/replicated BINARY"),
     "failover": Benchmark("perf/failover BINARY --rounds 15"),
     "broken-links": Benchmark("perf/failover BINARY --broken-links --rounds 5"),
     "queues": Benchmark("perf/queues BINARY --rounds 5"),
@@ -306,4 +308,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
     "archive": verbatim("archive"), "broken-links": broken_links, "headline": headline,
     "cores-one-client": verbatim("cores-one-client"), "limit": verbatim("limit"),
+    "round-trips": verbatim("round-trips"), "replicated": verbatim("replicated"),
 }

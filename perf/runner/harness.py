@@ -127,17 +127,17 @@ def peer(stack: ExitStack, binary: Path, options: Sequence[object], cpus: str = 
 
 
 def cluster(stack: ExitStack, binary: Path, options: Sequence[object], cpus: str,
-            reached_at: Callable[[int], int] = lambda port: port) -> list[Server]:
-    """Three nodes, the leader first. Peers connect to `reached_at(peer port)`."""
-    free = ports(6)
-    members = [f"127.0.0.1:{port}@{reached_at(peer_port)}" for port, peer_port in zip(free[:3], free[3:])]  # noqa: B905
+            reached_at: Callable[[int], int] = lambda port: port, size: int = 3) -> list[Server]:
+    """The voters of a new cluster, the leader first. Peers connect to `reached_at(peer port)`."""
+    free = ports(2 * size)
+    members = [f"127.0.0.1:{free[at]}@{reached_at(free[size + at])}" for at in range(size)]
     nodes = []
     for at, member in enumerate(members):
-        among = ["--peer-port", free[3 + at], "--announce-address", member, "--cluster-peers", ",".join(members)]
-        nodes.append(launch(stack, binary, free[at], [*among, "--expect", 3, *options], cpus))
+        among = ["--peer-port", free[size + at], "--announce-address", member, "--cluster-peers", ",".join(members)]
+        nodes.append(launch(stack, binary, free[at], [*among, "--expect", size, *options], cpus))
     for node in nodes:
         await_ready(node)
-    until(lambda: nodes[0].info("raft")["raft_voters"].count(",") == 2, "three voters")
+    until(lambda: nodes[0].info("raft")["raft_voters"].count(",") == size - 1, "all voters")
     return sorted(nodes, key=lambda node: node.info("raft")["raft_role"] != "leader")
 
 

@@ -1,7 +1,8 @@
-"""A temporary cluster of three nodes with one core each, at the default settings."""
+"""A temporary cluster of three nodes with one core each."""
 
 import tempfile
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from subprocess import DEVNULL, Popen
@@ -34,7 +35,7 @@ def leader_port(ports: list[int]) -> int:
     raise TimeoutError(f"no leader in {TIMEOUT_S} s")
 
 
-def start(binary: Path, stack: ExitStack) -> dict[int, "Popen[bytes]"]:
+def start(binary: Path, stack: ExitStack, options: Sequence[str] = ()) -> dict[int, "Popen[bytes]"]:
     """Returns the nodes by port, once each accepts writes. They are killed when `stack` closes."""
     ports = machine.free_ports(6)
     peer_ports = {ports[at]: ports[at + 3] for at in range(3)}
@@ -43,7 +44,7 @@ def start(binary: Path, stack: ExitStack) -> dict[int, "Popen[bytes]"]:
     nodes = {}
     for port, peer in peer_ports.items():
         line = [str(binary), "--port", str(port), "--peer-port", str(peer), "--cores", "1"]
-        line += ["--dir", f"{home}/{port}", "--cluster-peers", peers, "--expect", "3"]
+        line += ["--dir", f"{home}/{port}", "--cluster-peers", peers, "--expect", "3", *options]
         nodes[port] = stack.enter_context(Popen(line, stdout=DEVNULL, stderr=DEVNULL))
         stack.callback(nodes[port].kill)
     for port in nodes:

@@ -42,13 +42,27 @@ pub fn describe_skew(skew_ms: i64) -> String {
 /// Milliseconds on the monotonic clock, for measuring durations. Its origin is arbitrary, so it is meaningless on
 /// another machine.
 pub fn monotonic_ms() -> u64 {
+    let time = read(libc::CLOCK_MONOTONIC);
+    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+}
+
+/// Nanoseconds since the machine booted. Unlike the monotonic clock, it counts the time in which the machine was
+/// suspended.
+#[inline]
+pub fn boot_ns() -> u64 {
+    let time = read(libc::CLOCK_BOOTTIME);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+#[inline]
+fn read(clock: libc::clockid_t) -> libc::timespec {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
     };
     // SAFETY: clock_gettime(2) only writes to `time`, which is a valid `timespec`.
-    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
-    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+    unsafe { libc::clock_gettime(clock, &mut time) };
+    time
 }
 
 /// Adds `sample` to an exponential moving average with weight 1/8. `average` is zero before the first sample.

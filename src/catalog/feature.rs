@@ -72,6 +72,10 @@ pub enum Feature {
     LinkRepair,
     /// The keys of a slot move have their own connection.
     MoveConnection,
+    /// Voters promise to hold their next vote, which gives the leader a read lease.
+    ReadLease,
+    /// A follower confirms the leader with other voters itself, while it asks for a read index.
+    ParallelConfirmation,
 }
 
 impl Feature {
@@ -110,7 +114,9 @@ impl Feature {
             | Feature::LogicalState
             | Feature::ShardlessScanCursor
             | Feature::LinkRepair
-            | Feature::MoveConnection => FOURTH,
+            | Feature::MoveConnection
+            | Feature::ReadLease
+            | Feature::ParallelConfirmation => FOURTH,
         }
     }
 

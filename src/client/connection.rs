@@ -472,7 +472,7 @@ impl Client {
         write: &mut dyn FnMut(&mut Vec<u8>),
     ) -> usize {
         let mut bytes = 0;
-        self.complete(caller.seq, caller.is_ordered, &mut |out| {
+        self.complete(caller.seq, caller.is_ordered(), &mut |out| {
             let before = out.len();
             write(out);
             bytes = out.len() - before;
@@ -494,7 +494,7 @@ impl Client {
         };
         *awaited = ReplySlot::ZeroCopy(value.clone());
         self.held_bytes += value.len();
-        self.decrement_in_flight(caller.is_ordered);
+        self.decrement_in_flight(caller.is_ordered());
         self.read_window.on_reply(value.len());
         self.flush_ready_replies();
         value.len()

@@ -4,7 +4,7 @@ use crate::catalog::{Catalog, Feature};
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Renames, Spec, by_id, custom, may_run_scripts, mutation};
 use crate::net::resp::{Args, Error, Failure, Reply};
-use crate::shard::Caller;
+use crate::shard::{Caller, CallerPath};
 
 use super::Client;
 
@@ -51,7 +51,7 @@ impl Client {
             seq,
             core: Caller::pack_core_and_tracking(core, self.session.tracking.tracks_reads()),
             is_read: true,
-            is_ordered: false,
+            path: CallerPath::Direct,
             protocol: self.session.protocol,
         }
     }

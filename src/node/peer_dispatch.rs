@@ -58,7 +58,9 @@ impl PeerDispatcher {
         match call {
             ForwardWrites | FenceWrites => rpc.handle_forward(from, body(), None),
             PeerCall::ForwardWritesPipelined => rpc.handle_pipelined_forward(from, request),
-            PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
+            PeerCall::ReadIndex | PeerCall::ReadIndexWithVoters => {
+                Box::pin(rpc.clone().handle_read_index(call, from, request))
+            }
             KeyspaceDigests | CompareDigests | KeyDigests | DiffKeys => {
                 rpc.digest_peers.clone().handle(call, from, request)
             }

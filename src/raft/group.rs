@@ -11,6 +11,7 @@ mod membership;
 mod options;
 mod propose;
 mod quorum;
+mod read_lease;
 mod reads;
 mod retention;
 mod serve;
@@ -35,6 +36,7 @@ pub use super::member::Member;
 use crate::base::error::Unavailable;
 use crate::storage::log::Log;
 
+use super::lease::Lease;
 use super::pending_io::PendingIo;
 use super::proposals::Proposals;
 use super::types::TypeConfig;
@@ -66,6 +68,7 @@ pub struct Group {
     /// Weak, so that a handle that outlives the group does not keep the log's directory locked.
     log: Weak<dyn Log>,
     pending_io: Rc<PendingIo>,
+    read_lease: Rc<Lease>,
     is_stopping: Rc<Cell<bool>>,
     vote_state: Rc<VoteState>,
     voter_client: Rc<VoterClient>,

@@ -23,6 +23,7 @@
 //! - A vote is on disk before any peer learns of it. Blank and membership entries are always synced; for other entries
 //!   the proposer chooses.
 //! - A vote is saved only after all earlier appends have completed.
+//! - No leader is elected while another holds a read lease (`lease.rs`).
 //! - A node that may have lost acknowledged entries, or its vote, does not vote.
 //! - A witness is a voter that stores the term and index of each entry but no payloads. It never becomes leader.
 //! - Membership changes run one at a time, and voter changes use a joint configuration.
@@ -42,6 +43,7 @@ mod decoder;
 mod fast_path;
 mod force_new_cluster;
 mod group;
+mod lease;
 mod lineage;
 mod member;
 mod network;
@@ -66,6 +68,7 @@ pub use group::{
     CurrentVote, Group, GroupOptions, GroupState, GroupStatus, Leadership, Member, MemberProgress,
     MemberState, MembershipChangeError, NOTHING_APPLIED_ERROR, Role, witness_ratio_error,
 };
+pub use lease::SharedLease;
 pub use lineage::{
     EPOCH_MAX, SplitStep, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
 };

@@ -2,7 +2,7 @@
 //!
 //! - openraft's entries are converted to and from log records; payloads are shared, never copied.
 //! - Writes complete in order. The log orders its own writes, and a vote is saved only after all earlier appends have
-//!   completed.
+//!   completed. It counts as saved only once this node's promise to its leader has ended (`lease.rs`).
 //! - Every storage failure marks the Raft group as failed (*poisons* it) before openraft sees the error.
 //! - The commit index is not persisted. After a restart, the next leader commits the entries after this node's last
 //!   checkpoint (snapshot) again, and [`Group::wait_leader_and_recovered`] waits for that.
@@ -23,6 +23,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
 use super::applier::VoteStore;
 use super::codec;
+use super::lease::Lease;
 use super::pending_io::PendingIo;
 use super::prefetch::placeholder;
 use super::proposals::Proposals;
@@ -41,6 +42,7 @@ pub(super) struct LogStore {
     vote: Rc<Cell<Option<Vote>>>,
     proposals: Rc<Proposals>,
     pending_io: Rc<PendingIo>,
+    lease: Rc<Lease>,
     /// The last entry known to be committed since startup. Set only in the clone that openraft's core task owns.
     committed: Option<LogId>,
     /// Whether this node is a witness: a voter that stores entries without their payloads.
@@ -64,6 +66,7 @@ impl LogStore {
             vote: Rc::new(Cell::new(vote)),
             proposals,
             pending_io: Rc::default(),
+            lease: Rc::default(),
             committed: None,
             is_witness,
         })
@@ -80,6 +83,10 @@ impl LogStore {
 
     pub(super) fn pending_io(&self) -> Rc<PendingIo> {
         self.pending_io.clone()
+    }
+
+    pub(super) fn lease(&self) -> Rc<Lease> {
+        self.lease.clone()
     }
 
     fn poison_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
@@ -263,7 +270,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             self.poison_on_error(self.votes.save(codec::encode_vote(vote)).await)
         };
-        self.pending_io.await_inline_write(save).await?;
+        let save = self.pending_io.await_inline_write(save);
+        match self
+            .vote()
+            .is_some_and(|saved| saved.leader_id == vote.leader_id)
+        {
+            true => save.await?,
+            false => self.lease.change_vote(*vote, save).await?,
+        }
         self.vote.set(Some(*vote));
         Ok(())
     }
@@ -274,6 +288,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             "the commit index moved backwards"
         );
         self.committed = committed;
+        self.lease.expose(committed);
         #[cfg(feature = "sim")]
         if let Some(last) = committed {
             super::probe::report(super::probe::Guarantee::Committed(last.into()));
@@ -306,6 +321,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries = entries.map(|mut entry| {
             if self.is_witness {
                 types::strip_payload(&mut entry);
+            }
+            if let EntryPayload::Membership(_) = entry.payload {
+                self.lease.on_membership_appended(entry.log_id);
             }
             self.proposals.prefetch.on_appended(&entry);
             entry

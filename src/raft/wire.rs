@@ -28,6 +28,7 @@
 //! leader's vote.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use openraft::raft::{
@@ -237,6 +238,21 @@ pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
     let vote = read_vote(&mut fields)?;
     fields.expect_end()?;
     Ok(vote)
+}
+
+/// The leader's vote, and the promise's duration in nanoseconds (u64).
+pub(super) fn put_promise_request(out: &mut Vec<u8>, vote: &Vote, duration: Duration) {
+    put_vote(out, vote);
+    out.put_u64_le(duration.as_nanos() as u64);
+}
+
+/// # Errors
+/// `InvalidData` if the input is malformed.
+pub(super) fn decode_promise_request(bytes: &[u8]) -> io::Result<(Vote, Duration)> {
+    let mut fields = FieldReader::new(bytes, "promise request");
+    let request = (read_vote(&mut fields)?, Duration::from_nanos(fields.u64()?));
+    fields.expect_end()?;
+    Ok(request)
 }
 
 /// # Errors

@@ -16,6 +16,7 @@
 //! | A lock ends between two batches. | [`ConnectionOrder::may_join_batch`] |
 //! | A group serves a slot again after it has declined a command. | [`Handback`], [`ConnectionOrder::may_requeue`] |
 //! | A read is sent again or delayed while a later write may run. | [`LaterWrites`] |
+//! | A read overtakes other clients' requests. | [`Connections`] |
 //!
 //! The model tests are in `node/groups/order_model_tests.rs` and `node/order/sequencer/connection_model_tests.rs`.
 
@@ -149,33 +150,59 @@ impl Handback {
     }
 }
 
+/// A set of connections. Reads may overtake only the requests of connections that are not their own.
+#[derive(Default)]
+pub struct Connections(foldhash::HashSet<ConnectionId>);
+
+impl Connections {
+    pub fn of<'c>(callers: impl IntoIterator<Item = &'c Caller>) -> Connections {
+        let mut connections = Connections::default();
+        connections.extend(callers);
+        connections
+    }
+
+    pub fn extend<'c>(&mut self, callers: impl IntoIterator<Item = &'c Caller>) {
+        let mut last = None;
+        for id in callers.into_iter().map(connection) {
+            if last.replace(id) != Some(id) {
+                self.0.insert(id);
+            }
+        }
+    }
+
+    #[inline]
+    pub fn contains(&self, caller: &Caller) -> bool {
+        self.0.contains(&connection(caller))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
 /// The connections with a write that may run, however the earlier requests end. An earlier read of such a connection must
 /// not be sent again, sent by another route, or run later than that write: it could see it.
 #[derive(Default)]
-pub struct LaterWrites(foldhash::HashSet<ConnectionId>);
+pub struct LaterWrites(Connections);
 
 impl LaterWrites {
     /// Adds the writes among these commands.
     pub fn add(&mut self, callers: &[Caller]) {
-        self.0.extend(
-            callers
-                .iter()
-                .filter(|caller| !caller.is_read)
-                .map(connection),
-        );
+        self.0.extend(callers.iter().filter(|one| !one.is_read));
     }
 
     /// Adds the connections of all these commands, which run together with a write.
     pub fn add_batch(&mut self, callers: &[Caller]) {
-        self.0.extend(callers.iter().map(connection));
+        self.0.extend(callers);
     }
 
     /// Whether a write follows any of these commands.
     pub fn follows_any(&self, callers: &[Caller]) -> bool {
-        !self.0.is_empty()
-            && callers
-                .iter()
-                .any(|caller| self.0.contains(&connection(caller)))
+        !self.0.is_empty() && callers.iter().any(|caller| self.0.contains(caller))
     }
 
     /// For each item of a call whose outcome is unknown, whether it may be sent again. An item's commands are sent

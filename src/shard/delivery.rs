@@ -88,7 +88,7 @@ impl DeliveredBatch {
 pub struct BatchOrigin {
     /// The core that submitted the batch, and owns its clients' connections.
     pub core: usize,
-    /// Sequence number of the batch on that core.
+    /// Sequence number of the batch on that core; 0 if it has no writes.
     pub sequence: u64,
     /// The replies to the batch's writes wait until every voter has the writes on disk.
     pub needs_all_voters: bool,
@@ -188,9 +188,19 @@ pub struct Caller {
     pub core: u8,
     /// True for a read, from [`BatchOrigin::reads`]; false for a write, from the payload.
     pub is_read: bool,
-    /// True if the command runs in log order; false for a read that was sent directly to the shard.
-    pub is_ordered: bool,
+    pub path: CallerPath,
     pub protocol: Protocol,
+}
+
+/// How a command reaches its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CallerPath {
+    /// In log order.
+    Ordered,
+    /// A read that was sent directly to the shard, and needs no read index.
+    Direct,
+    /// As `Direct`, but linearizable under the leader's lease. It needs a read index if the shard cannot answer it.
+    Leased,
 }
 
 /// The placeholder that a batch from another node has instead of the number of its originating core.
@@ -222,6 +232,11 @@ impl Caller {
     #[inline]
     pub fn pack_core_and_tracking(core: usize, tracks: bool) -> u8 {
         core as u8 | u8::from(tracks) << 7
+    }
+
+    #[inline]
+    pub fn is_ordered(&self) -> bool {
+        self.path == CallerPath::Ordered
     }
 
     /// Whether the keys that the command reads are tracked for the connection.

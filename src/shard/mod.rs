@@ -68,7 +68,7 @@ pub(crate) mod tests;
 pub use blocking::wait_deadline_ms;
 pub use connection_order::Handback;
 pub use delivery::{
-    BatchOrigin, Caller, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, OnLock,
+    BatchOrigin, Caller, CallerPath, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, OnLock,
     PART_CLIENT_BIT, POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS,
     WaiterId,
 };

@@ -36,6 +36,16 @@ impl Shard {
         fence <= self.finished_delivery_id
     }
 
+    /// Whether this shard's core may send a linearizable read directly to a shard: its catalog is that of the routed
+    /// log. A node's only shard has no fence, so it must have applied all of that log.
+    #[inline]
+    pub fn is_current_for_direct_reads(&self) -> bool {
+        match self.fences.catalog() {
+            Some(fence) => self.has_passed_fence(fence),
+            None => self.backlog() == 0,
+        }
+    }
+
     /// Defers a read until the shard has passed its current fence. Call it only if [`Shard::must_wait_for_fence`].
     pub fn defer_read_until_fence(
         &mut self,

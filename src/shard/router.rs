@@ -24,18 +24,32 @@ use super::parking::Parking;
 use super::plan::{Plan, PlanOptions};
 use super::worker::Shard;
 
-/// For each shard, the id of the delivery that it must finish before it serves a direct read.
+/// The ids of the deliveries that direct reads wait for.
 #[derive(Clone)]
-pub(super) struct Fences(Arc<[CachePadded<AtomicU64>]>);
+pub(super) struct Fences {
+    /// For each shard, the delivery that it must finish before it serves a direct read.
+    shards: Arc<[CachePadded<AtomicU64>]>,
+    /// The last delivery that may change the slots, locks or users by which a core admits a read.
+    catalog: Arc<CachePadded<AtomicU64>>,
+}
 
 impl Fences {
     pub fn new(shards: usize) -> Fences {
-        Fences((0..shards).map(|_| CachePadded::default()).collect())
+        Fences {
+            shards: (0..shards).map(|_| CachePadded::default()).collect(),
+            catalog: Arc::default(),
+        }
     }
 
     #[inline]
     pub(super) fn get(&self, shard: usize) -> u64 {
-        self.0[shard].load(Ordering::SeqCst)
+        self.shards[shard].load(Ordering::SeqCst)
+    }
+
+    /// `None` for a node's only shard, whose deliveries raise no fence.
+    #[inline]
+    pub(super) fn catalog(&self) -> Option<u64> {
+        (self.shards.len() > 1).then(|| self.catalog.load(Ordering::SeqCst))
     }
 }
 
@@ -123,7 +137,9 @@ impl Router {
             || delivery.digest.is_some()
             || delivery.snapshot_to_install.is_some();
         if delivery.snapshot_to_install.is_some() {
-            self.catalog.add_change(delivery.id);
+            self.on_catalog_change(delivery.id);
+            self.last_delivery.fill(delivery.id);
+            self.shards_with_stale_fence = all;
         }
         let (mut involved, mut origins) = (ShardSet::default(), ShardSet::default());
         let (mut needs_fences, mut needs_all_keyspaces) = (false, false);
@@ -202,7 +218,7 @@ impl Router {
             _ => batch.build_plan(&delivery.payload, routing, &mut is_confined),
         };
         if plan.may_change_catalog {
-            self.catalog.add_change(delivery.id);
+            self.on_catalog_change(delivery.id);
         } else if !plan.assumes_confinement {
             for script in &plan.scripts {
                 self.catalog.add_script(delivery.id, script);
@@ -211,10 +227,16 @@ impl Router {
         plan
     }
 
+    /// Records a delivery that all shards get, and that may change the catalog in any way.
+    fn on_catalog_change(&mut self, delivery_id: u64) {
+        self.catalog.add_change(delivery_id);
+        self.fences.catalog.store(delivery_id, Ordering::SeqCst);
+    }
+
     /// Makes every direct read from now on wait for the writes that have been routed to its shard.
     pub fn raise_all_fences(&mut self) {
         for shard in std::mem::take(&mut self.shards_with_stale_fence).iter() {
-            self.fences.0[shard].store(self.last_delivery[shard], Ordering::SeqCst);
+            self.fences.shards[shard].store(self.last_delivery[shard], Ordering::SeqCst);
         }
     }
 
@@ -229,7 +251,9 @@ impl Router {
         for shard in stale.iter() {
             match Some(shard) == only_shard {
                 true => self.shards_with_stale_fence.insert(shard),
-                false => self.fences.0[shard].store(self.last_delivery[shard], Ordering::SeqCst),
+                false => {
+                    self.fences.shards[shard].store(self.last_delivery[shard], Ordering::SeqCst)
+                }
             }
         }
     }

@@ -30,6 +30,9 @@ use crate::moving::{MoveAmbush, MoveCounts};
 use crate::record::History;
 use crate::reply::Reply;
 
+/// The fastest that chrony slews a clock. The clocks that time leases are off by that much, in both directions.
+pub const SLEW_PERMILLE: i64 = 83;
+
 /// The cluster configuration of a simulation run.
 #[derive(Debug, Clone)]
 pub struct ClusterSetup {
@@ -56,6 +59,8 @@ pub struct ClusterSetup {
     /// A deliberate bug: Raft votes are not synced to disk.
     pub skips_vote_sync: bool,
     pub uses_lease_reads: bool,
+    /// With `uses_lease_reads`, a node is started without that setting one time in three.
+    pub mixes_lease_settings: bool,
     /// The nodes behave as if `maxmemory` were reached from the start, so writes evict keys that have a TTL.
     pub is_memory_full: bool,
     /// The last bootstrap node is a witness: it votes, but stores no keys.
@@ -181,6 +186,7 @@ impl Cluster {
     pub fn new(setup: ClusterSetup) -> Rc<Cluster> {
         let entry_tracker = Rc::new(EntryTracker::default());
         let machine = |number: u64| {
+            sim::set_boot_clock_drift(number, [-SLEW_PERMILLE, SLEW_PERMILLE][number as usize % 2]);
             let disk = Disk::new(entry_tracker.clone(), setup.log_cache_entries);
             let meta = Rc::new(MetaDisk::default());
             meta.skips_vote_sync.set(setup.skips_vote_sync);
@@ -300,7 +306,8 @@ impl Cluster {
             "--dir /nowhere --port 7000 --bind 10.0.0.{} --cluster-secret known --durability {}",
             machine.number, self.setup.durability
         );
-        if self.setup.uses_lease_reads {
+        let omits_lease = self.setup.mixes_lease_settings && sim::below(3) == 0;
+        if self.setup.uses_lease_reads && !omits_lease {
             line += " --read-lease yes";
         }
         if self.setup.is_memory_full {

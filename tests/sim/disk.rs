@@ -83,6 +83,8 @@ pub struct Disk {
     may_have_lost_acked_entries: Cell<bool>,
     /// The maximum latency of a sync, in microseconds.
     pub sync_us_max: Cell<u64>,
+    /// How long each read of the log takes, if not zero.
+    pub read_delay: Cell<Duration>,
     /// While set, no sync completes.
     pub is_stalled: Cell<bool>,
     /// While set, every write fails.
@@ -473,8 +475,11 @@ impl Log for DiskLog {
                 ..record.clone()
             });
         }
+        let delay = self.0.disk.read_delay.get();
         Box::pin(async move {
-            if sim::below(4) == 0 {
+            if !delay.is_zero() {
+                rt::sleep(delay).await;
+            } else if sim::below(4) == 0 {
                 rt::sleep(Duration::from_micros(sim::below(300))).await;
             }
             Ok(read)

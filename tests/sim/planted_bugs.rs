@@ -153,13 +153,13 @@ fn expect_reordering_detected(bug: Bug, fault: Fault) {
 }
 
 #[test]
-fn checkers_detect_a_read_that_is_proxied_past_a_later_write() {
-    expect_reordering_detected(Bug::ProxyReadPastWrite, Fault::Full(Device::Log));
+fn checkers_detect_a_read_that_outlasts_a_later_uncertain_write() {
+    expect_reordering_detected(Bug::KeepReadBeforeUncertainWrite, Fault::MissedEntries);
 }
 
 #[test]
-fn checkers_detect_a_read_that_outlasts_a_later_uncertain_write() {
-    expect_reordering_detected(Bug::KeepReadBeforeUncertainWrite, Fault::MissedEntries);
+fn checkers_detect_a_read_that_overtakes_its_own_write() {
+    expect_reordering_detected(Bug::ReadOvertakesOwnWrite, Fault::SlowLink);
 }
 
 #[test]

@@ -168,8 +168,8 @@ fn default_seeds_pass() {
     run_seeds_and_check_availability(0..seed_count(DEFAULT_SEED_COUNT), u64::MAX, plan);
 }
 
-/// With leases, leaders serve reads without contacting a quorum. Wall clocks may jump, but the monotonic clocks that
-/// leases use all run at the same rate.
+/// With leases, leaders serve reads without contacting a quorum. Wall clocks may jump, and the clocks that time
+/// leases run at different rates.
 #[test]
 fn seeds_pass_with_leases() {
     let by_lease = |seed| {

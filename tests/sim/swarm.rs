@@ -26,6 +26,7 @@ pub fn plan(seed: u64) -> Plan {
         pipeline_think_ms: Some(400),
         durability: ["low", "medium", "high", "high", "high", "all"][rng.random_range(0..6)],
         uses_lease_reads: rng.random_ratio(1, 3),
+        mixes_lease_settings: seed.is_multiple_of(2),
         is_memory_full: rng.random_ratio(1, 4),
         has_witness: rng.random_ratio(1, 4),
         has_zones: rng.random_ratio(1, 4),

@@ -11,11 +11,12 @@ fn timespec(ns: u64) -> libc::timespec {
     }
 }
 
-/// Replaces clock_gettime(2): returns the simulated monotonic or wall-clock time.
+/// Replaces clock_gettime(2): returns the simulated monotonic, boot or wall-clock time.
 #[unsafe(no_mangle)]
 extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let ns = match clock {
         libc::CLOCK_MONOTONIC => sim::now_ns(),
+        libc::CLOCK_BOOTTIME => sim::boot_clock_ns(),
         libc::CLOCK_REALTIME => sim::wall_clock_ns(),
         _ => None,
     };

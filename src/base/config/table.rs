@@ -339,7 +339,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::SentinelMasterName, "sentinel-master-name", "mymaster", Text, Runtime, "Master name under which Sentinel clients look up the leader."),
     directive(Name::HandoffTimeout, "handoff-timeout", "5", time(SECOND, 0, HANDOFF_TIMEOUT_S_MAX), Runtime, "Seconds that a stopping node waits for notified clients to move; 0: notify none."),
     directive(Name::HandoffAddress, "handoff-address", "\"\"", Endpoint, Runtime, "Where a stopping node sends its clients, such as a load balancer; empty: another member."),
-    directive(Name::ReadLease, "read-lease", "no", Flag, Runtime, "Serve linearizable reads from a leader lease; requires clock drift of at most 1 %."),
+    directive(Name::ReadLease, "read-lease", "no", Flag, Runtime, "Serve linearizable reads from a leader lease; requires clock drift of at most 10 %."),
     directive(Name::ClusterPeers, "cluster-peers", "\"\"", Addresses(MEMBERS_MAX), Startup, "Nodes that bootstrap a cluster, including this one; also host:port@peerport."),
     directive(Name::Expect, "expect", "0", int(0, MEMBERS_MAX as i64), Startup, "Number of initial voters at bootstrap; 0: all of cluster-peers."),
     directive(Name::Groups, "groups", "1", int(1, MEMBERS_MAX as i64), Startup, "Number of Raft groups that the initial voters are divided into at bootstrap."),

@@ -383,10 +383,6 @@ pub const TRANSACTION_BYTES_MAX: usize = BULK_BYTES_MAX;
 
 const _: () = assert!(2 * TRANSACTION_BYTES_MAX <= REQUEST_BYTES_MAX);
 
-/// The maximum clock drift that `read-lease` tolerates, in thousandths: many times that of a quartz oscillator or of
-/// NTP slewing.
-pub const CLOCK_DRIFT_PERMILLE: u32 = 10;
-
 /// How late a timer may fire before the core counts as stalled: longer than a busy iteration, shorter than a heartbeat
 /// interval.
 pub const CORE_STALL_MS: u64 = 20;

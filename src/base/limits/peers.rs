@@ -40,6 +40,23 @@ pub const READ_INDEX_FALLBACK_ROUND_TRIPS: u32 = 4;
 /// the nearest voters. The voter may run an older release, which closes the connection on such a request.
 pub const READ_INDEX_VOTER_BACKOFF_MS: u64 = 10_000;
 
+/// How often a follower measures the other voters that its reads do not query, so that it knows the nearest live ones.
+pub const READ_INDEX_VOTER_PROBE_MS: u64 = 1000;
+
+/// How long a voter promises to hold its next vote, for `read-lease`: this many round trips to a quorum, within the
+/// two bounds. A failover waits for the promise, and a shorter one has to be renewed more often. A restarted node does
+/// not vote for the maximum, so no release may ask for more.
+pub const LEASE_PROMISE_ROUND_TRIPS: u32 = 4;
+pub const LEASE_PROMISE_MS_MIN: u64 = 30;
+pub const LEASE_PROMISE_MS_MAX: u64 = 450;
+
+/// The part of a promise that the leader relies on, in percent. That is safe while no clock is more than 14 % fast or
+/// slow; chrony slews by up to 8.3 %.
+pub const LEASE_USABLE_PERCENT: u32 = 75;
+
+/// A leader stops renewing its read lease once no read has used it for this long.
+pub const LEASE_IDLE_MS: u64 = 10_000;
+
 /// How long the leader delays sending a new commit index so that it can piggyback on the next AppendEntries request, if
 /// the follower is not waiting for it. Longer than a busy leader's gap between entries, and short enough to keep
 /// followers current.

@@ -71,6 +71,8 @@ counters! {
     /// Raft log entries that this node has proposed as leader, and writes that it has submitted to the log.
     entries_proposed,
     commands_proposed,
+    /// Linearizable reads that bypassed the Raft core under the leader's lease.
+    leased_reads,
     /// Messages sent to other cores, and the number of commands in them.
     core_messages_sent,
     core_commands_sent,

@@ -307,6 +307,7 @@ pub(super) fn write_stats(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         )
         .add("entries_proposed", counters.entries_proposed)
         .add("commands_proposed", counters.commands_proposed)
+        .add("leased_reads", counters.leased_reads)
         .add("core_messages_sent", counters.core_messages_sent)
         .add("core_commands_sent", counters.core_commands_sent);
     write_background_stats(snapshot, lines);

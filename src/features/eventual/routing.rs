@@ -8,7 +8,7 @@ use crate::client::{
 };
 use crate::command::{Combine, Route, Spec, built_in_command, by_id, mutation, user_or_deny_all};
 use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, Span};
-use crate::shard::Caller;
+use crate::shard::{Caller, CallerPath};
 
 use super::databases::EventualRunner;
 use super::host::{Host, ReplicaRequest, ReplicaResponse, ResponseJoin};
@@ -386,7 +386,7 @@ impl<H: Host> EventualRunner<'_, H> {
             seq: 0,
             core: Caller::pack_core_and_tracking(self.state.core, false),
             is_read: false,
-            is_ordered: false,
+            path: CallerPath::Direct,
             protocol: Protocol::Resp2,
         };
         let layout = self.state.layout;

@@ -1,14 +1,18 @@
-//! The peer call `ReadIndex` (2), and the leader's own read indexes.
+//! The peer calls `ReadIndex` (2) and `ReadIndexWithVoters` (33), and the leader's own read indexes.
 //!
 //! The request has the term and id of the caller's leader (u64 each), if it knows one; after those, the slots of its
 //! reads ([`SlotFilter::encode`]); then the byte 1 to request the leader's time. Older versions omit any of the three,
 //! and ignore the slots. The response has the read index (u64) and, if requested, the read time in Unix ms (u64).
+//!
+//! A request with voters starts with their number (u8) and ids (u64 each). Its response ends with the byte 1 if the index
+//! is valid only once those voters have confirmed the leader.
 
 use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::payload::Payload;
@@ -16,7 +20,7 @@ use crate::catalog::Feature;
 use crate::node::order::read_index::ReadIndex;
 use crate::node::order::renewals::SlotFilter;
 use crate::node::raft_status::RaftRole;
-use crate::raft::response::{OK, parse_ok};
+use crate::raft::response::{OK, error, parse_ok};
 use crate::raft::{CurrentVote, PeerCall};
 use crate::rt;
 
@@ -24,6 +28,9 @@ use super::rpc::{NOT_LEADER, Rpc};
 
 /// Flag of a request: the response should include the leader's time.
 const FLAG_WITH_TIME: u8 = 1;
+
+/// Flag of a response: the caller's voters must confirm the leader.
+const FLAG_UNCONFIRMED: u8 = 1;
 
 const VOTE_BYTES: usize = 16;
 
@@ -34,6 +41,12 @@ pub struct ReceivedReadIndex {
     pub index: u64,
     /// How many it has received.
     pub count: u64,
+}
+
+struct Response {
+    index: u64,
+    leader_ms: Option<u64>,
+    is_unconfirmed: bool,
 }
 
 impl Rpc {
@@ -57,7 +70,7 @@ impl Rpc {
         Some(self.request_read_index(|| SlotFilter::EMPTY).await?.index)
     }
 
-    async fn request_read_index(&self, slots: impl FnOnce() -> SlotFilter) -> Option<ReadIndex> {
+    async fn request_read_index(&self, slots: impl Fn() -> SlotFilter) -> Option<ReadIndex> {
         #[cfg(feature = "sim")]
         if rt::sim::has_bug(rt::sim::Bug::SkipReadIndex) {
             return Some(ReadIndex::local(self.group.applied_index().unwrap_or(0)));
@@ -71,32 +84,65 @@ impl Rpc {
             return Some(ReadIndex::local(self.leader_read_index(None).await.ok()?));
         }
         let leader = self.group.address_of(raft_status.leader?)?;
-        let mut request = BytesMut::from(&[PeerCall::ReadIndex as u8][..]);
+        let is_supported = Feature::ParallelConfirmation.is_in(self.transport.cluster_version());
+        let queries = is_supported.then(|| self.group.query_voters()).flatten();
+        let voters = queries.as_ref().map_or(&[][..], |queries| &queries.voters);
+        let mut response = self.ask_leader(&leader, voters, &slots).await?;
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::SkipVoterConfirmation) {
+            response.is_unconfirmed = false;
+        }
+        if response.is_unconfirmed && !queries?.confirmed.await {
+            let repeated = self.ask_leader(&leader, &[], &slots).await;
+            response = repeated.filter(|response| !response.is_unconfirmed)?;
+        }
+        let index = response.index;
+        self.last_read_index.update(|last| ReceivedReadIndex {
+            term: raft_status.term,
+            index,
+            count: last.count + 1,
+        });
+        let leader_ms = (response.leader_ms).or_else(|| Some(self.sequencer.estimated_leader_ms()));
+        Some(ReadIndex { index, leader_ms })
+    }
+
+    /// Sends one request. `voters` have just been asked to confirm this node's current vote.
+    async fn ask_leader(
+        &self,
+        leader: &NodeAddress,
+        voters: &[u64],
+        slots: impl FnOnce() -> SlotFilter,
+    ) -> Option<Response> {
+        let mut request = BytesMut::with_capacity(64);
+        if voters.is_empty() {
+            request.put_u8(PeerCall::ReadIndex as u8);
+        } else {
+            request.put_u8(PeerCall::ReadIndexWithVoters as u8);
+            request.put_u8(u8::try_from(voters.len()).ok()?);
+            voters.iter().for_each(|id| request.put_u64_le(*id));
+        }
         if let Some(vote) = self.group.current_vote() {
             request.put_u64_le(vote.term);
             request.put_u64_le(vote.leader);
             slots().encode(&mut request);
         }
         request.put_u8(FLAG_WITH_TIME);
-        let sent = Instant::now();
-        let response = self.transport.call(&leader, request.freeze()).await.ok()?;
+        let (term, sent) = (self.group.status().term, Instant::now());
+        let response = self.transport.call(leader, request.freeze()).await.ok()?;
         let mut response = parse_ok(&response)?;
-        let index = response.read_u64()?;
-        let leader_ms = response.read_u64();
-        self.last_read_index.update(|last| ReceivedReadIndex {
-            term: raft_status.term,
-            index,
-            count: last.count + 1,
-        });
+        let (index, leader_ms) = (response.read_u64()?, response.read_u64());
         // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
         if let Some(leader_ms) = leader_ms
-            && self.group.status().term == raft_status.term
+            && self.group.status().term == term
         {
             self.sequencer
                 .observe_leader_time(leader_ms, sent.elapsed());
         }
-        let leader_ms = leader_ms.or_else(|| Some(self.sequencer.estimated_leader_ms()));
-        Some(ReadIndex { index, leader_ms })
+        Some(Response {
+            index,
+            leader_ms,
+            is_unconfirmed: response == [FLAG_UNCONFIRMED],
+        })
     }
 
     /// Keeps an idle follower's view of the leader's clock current. Called about ten times a second.
@@ -115,14 +161,32 @@ impl Rpc {
         }
     }
 
-    pub async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
-        let (request, read_ms) = (&request[1..], clock::now_ms());
+    pub async fn handle_read_index(
+        self: Rc<Self>,
+        call: PeerCall,
+        from: u64,
+        request: Bytes,
+    ) -> Bytes {
+        let (mut request, read_ms) = (&request[1..], clock::now_ms());
+        let voters = match call {
+            PeerCall::ReadIndexWithVoters => decode_voters(&mut request),
+            _ => Some(Vec::new()),
+        };
+        let Some(voters) = voters else {
+            return error("truncated request");
+        };
         let slots = request.get(VOTE_BYTES..).and_then(SlotFilter::decode);
         let renewed = self
             .sequencer
             .wait_for_renewals(&slots.unwrap_or(SlotFilter::ALL), read_ms);
         let caller_vote = decode_vote(request).map(|caller_vote| (from, caller_vote));
-        let mut index = self.leader_read_index(caller_vote).await.ok();
+        let unconfirmed = caller_vote
+            .filter(|_| !voters.is_empty() && self.group.lease_read_index().is_none())
+            .and_then(|caller| self.group.unconfirmed_read_index(caller, &voters));
+        let mut index = match unconfirmed {
+            Some(index) => Some(index),
+            None => self.leader_read_index(caller_vote).await.ok(),
+        };
         if let (Some(confirmed), Some(renewed)) = (index, renewed) {
             let has_committed = renewed.await.is_ok();
             index = has_committed.then(|| confirmed.max(self.sequencer.position().index));
@@ -132,33 +196,40 @@ impl Rpc {
         let Some(index) = index.filter(|_| self.group.replicates_to(from)) else {
             return Bytes::from_static(&[NOT_LEADER]);
         };
-        let mut response = BytesMut::with_capacity(17);
+        let mut response = BytesMut::with_capacity(18);
         response.put_u8(OK);
         response.put_u64_le(index);
         if request.as_chunks::<8>().1 == [FLAG_WITH_TIME] {
             response.put_u64_le(read_ms);
         }
+        if unconfirmed.is_some() {
+            response.put_u8(FLAG_UNCONFIRMED);
+        }
         response.freeze()
     }
 
-    /// Lets the followers elect a successor without waiting for the lease, unless this node serves reads from it.
-    pub fn update_lease_waiver(&self) {
-        let is_supported = Feature::LeaseWaiver.is_in(self.transport.cluster_version());
+    /// Applies `read-lease`, as far as the cluster version allows.
+    pub fn update_lease(&self) {
+        let version = self.transport.cluster_version();
+        let uses_lease = self.reads_by_lease.get() && Feature::ReadLease.is_in(version);
+        self.group.set_uses_read_lease(uses_lease);
         self.group
-            .set_waives_lease(is_supported && !self.reads_by_lease.get());
+            .set_waives_lease(Feature::LeaseWaiver.is_in(version));
     }
 
     async fn leader_read_index(
         &self,
         caller_vote: Option<(u64, CurrentVote)>,
     ) -> Result<u64, Unavailable> {
-        if self.reads_by_lease.get()
-            && let Ok(index) = self.group.lease_read_index().await
-        {
-            return Ok(index);
+        match self.group.lease_read_index() {
+            Some(index) => Ok(index),
+            None => self.group.read_index_for_member(caller_vote).await,
         }
-        self.group.read_index_for_member(caller_vote).await
     }
+}
+
+fn decode_voters(bytes: &mut &[u8]) -> Option<Vec<u64>> {
+    (0..bytes.read_u8()?).map(|_| bytes.read_u64()).collect()
 }
 
 fn decode_vote(mut bytes: &[u8]) -> Option<CurrentVote> {

@@ -33,6 +33,7 @@ use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole};
+use crate::raft::SharedLease;
 use crate::rt::mesh::Mesh;
 use crate::rt::waste::WasteMonitor;
 use crate::shard::{OnLock, PlanOptions, Router, Shard};
@@ -91,6 +92,7 @@ pub struct Engine {
     /// The node's Raft status, and its degraded conditions, such as full memory or clock skew.
     pub(in crate::node) status: NodeStatus,
     pub(in crate::node) freshness: Freshness,
+    pub(in crate::node) read_lease: SharedLease,
     pub(in crate::node) default_guarantees: DefaultGuarantees,
     pub(in crate::node) active_defrag: Option<ActiveDefrag>,
     pub(in crate::node) admission: AdmissionState,
@@ -115,6 +117,7 @@ pub struct Engine {
 pub struct DefaultGuarantees {
     pub durability: Durability,
     pub consistency: Consistency,
+    pub reads_by_lease: bool,
 }
 
 /// Work deferred to later iterations.
@@ -214,12 +217,14 @@ impl DefaultGuarantees {
         DefaultGuarantees {
             durability: config.durability(),
             consistency: config.consistency(),
+            reads_by_lease: config.reads_by_lease(),
         }
     }
 }
 
 fn attach_shared_state(raft: &RaftCore, shared: &SharedState, config: &Config) {
     raft.sequencer.set_memory_usage(shared.memory.clone());
+    raft.group.share_read_lease(shared.read_lease.clone());
     if let Some(feed) = &shared.change_feed {
         raft.state_machine
             .feed_queue
@@ -266,6 +271,7 @@ impl Engine {
             let feed = shared.change_feed.as_ref();
             routed_indexes.extend(feed.map(|feed| feed.routed_indexes.clone()));
         }
+        let read_lease = shared.read_lease.clone();
         let (tls, cluster_users) = (shared.tls.clone(), shared.cluster_users.clone());
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let sentinel_clients =
@@ -291,6 +297,7 @@ impl Engine {
             has_change_feed,
             status: NodeStatus::default(),
             freshness,
+            read_lease,
             default_guarantees: DefaultGuarantees::from_config(&config),
             active_defrag: config.active_defrag(),
             admission: AdmissionState::new(&config),

@@ -27,4 +27,4 @@ mod settle_pops;
 pub mod shared;
 pub mod slot_scan;
 pub mod user_source;
-mod writes;
+pub mod writes;

@@ -15,6 +15,7 @@ use crate::node::groups::usage::PartitioningStats;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::script_watch::ScriptWatch;
 use crate::psync::HasReplicas;
+use crate::raft::SharedLease;
 use crate::rt::Backend;
 use crate::shard::RouterLinks;
 
@@ -40,6 +41,7 @@ pub struct SharedState {
     pub usage: PartitioningStats,
     pub router_links: RouterLinks,
     pub freshness: Freshness,
+    pub read_lease: SharedLease,
     pub backend: Backend,
     /// The id of the next entry of each command log.
     pub next_command_log_ids: Arc<[AtomicU64; CommandLogKind::ALL.len()]>,
@@ -69,6 +71,7 @@ impl SharedState {
             usage: PartitioningStats::default(),
             router_links: RouterLinks::new(cores),
             freshness: Freshness::default(),
+            read_lease: SharedLease::default(),
             backend: Backend::default(),
         }
     }

@@ -2,6 +2,8 @@
 //! batches in flight. A committed batch is *delivered* when it is handed to the shards to be applied.
 //!
 //! Invariants
+//! - A connection's requests of one iteration stay in one batch. The reads of the connections without a write in flight
+//!   get a batch of their own, which need not wait for the log.
 //! - Batches are numbered from 1 as they are submitted. The log indexes of recent batches are kept for `WAIT`.
 //! - Bytes count as in flight until they are rejected or applied on this core's shard, so a stalled shard applies
 //!   backpressure to connections.
@@ -14,7 +16,18 @@ use crate::base::limits::{
 };
 use crate::node::order::entry::RESERVED_HEADER_BYTES;
 use crate::node::order::submission::Submission;
+use crate::shard::connection_order::Connections;
 use crate::shard::{BatchOrigin, Caller, ResumedWait};
+
+/// When a read in log order may run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadOrder {
+    /// At the current log position.
+    Immediate,
+    /// After its connection's earlier requests, and in a cluster after a read index. Holds the number of the batch with
+    /// the connection's last write, or 0.
+    Queued { last_write_batch: u64 },
+}
 
 /// Collects this core's writes, and the reads that must run in log order with them, into batches.
 pub struct WriteBatcher {
@@ -24,6 +37,10 @@ pub struct WriteBatcher {
     /// Reads that must run in log order but depend on no earlier write of the same connection, so they need not wait
     /// for the batch.
     immediate_reads: Submission,
+    /// The connections with a read in `batch` that follows a write in flight.
+    writing_connections: Connections,
+    /// `batch` has a read that followed no write in flight.
+    has_independent_reads: bool,
     batch_number: u64,
     /// The size of the last batch's writes, capped at the soft size limit of a log entry.
     last_batch_bytes: usize,
@@ -46,6 +63,8 @@ impl WriteBatcher {
                 is_immediate: true,
                 ..Submission::default()
             },
+            writing_connections: Connections::default(),
+            has_independent_reads: false,
             batch_number: 1,
             last_batch_bytes: 0,
             first_write_at: None,
@@ -138,34 +157,72 @@ impl WriteBatcher {
         self.batch.local.callers.push(caller);
     }
 
-    /// Adds a read that must run in log order: after the batch's writes if `after_writes` is set, otherwise at the
-    /// current log position.
+    /// Adds a read that must run in log order.
     #[inline]
     pub fn push_read(
         &mut self,
         caller: Caller,
-        after_writes: bool,
+        order: ReadOrder,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        let local = match after_writes {
-            true => &mut self.batch.local,
-            false => &mut self.immediate_reads.local,
+        let local = match order {
+            ReadOrder::Immediate => &mut self.immediate_reads.local,
+            ReadOrder::Queued { last_write_batch } => {
+                match last_write_batch > self.indexes.last_number() {
+                    true => self.writing_connections.extend([&caller]),
+                    false => self.has_independent_reads = true,
+                }
+                &mut self.batch.local
+            }
         };
         write(&mut local.reads);
         local.callers.push(caller);
     }
 
+    /// Keeps this core's later reads from overtaking the current batch.
+    pub fn set_barrier(&mut self) {
+        self.batch.is_barrier = true;
+    }
+
+    #[inline]
+    pub fn has_barrier(&self) -> bool {
+        self.batch.is_barrier
+    }
+
     /// Takes the submissions in the order in which to submit them. `immediate_reads` goes first, because the batch may
     /// hold a later write of the same connection.
     #[inline]
-    pub fn take(&mut self) -> [Option<Submission>; 2] {
+    pub fn take(&mut self) -> [Option<Submission>; 3] {
         let immediate = Submission {
             is_immediate: true,
             ..Submission::default()
         };
         let immediate = std::mem::replace(&mut self.immediate_reads, immediate);
-        let batch = std::mem::take(&mut self.batch);
-        [immediate, batch].map(|submission| self.finalize_submission(submission))
+        let mut batch = std::mem::take(&mut self.batch);
+        let independent = self.split_off_independent_reads(&mut batch);
+        if !batch.commands.is_empty() {
+            batch.local.sequence = self.batch_number;
+        }
+        self.batch_number += u64::from(!batch.local.callers.is_empty());
+        [
+            self.finalize_submission(immediate),
+            independent.and_then(|reads| self.finalize_submission(reads)),
+            self.finalize_submission(batch),
+        ]
+    }
+
+    /// Takes the reads out of `batch` whose connections have no write in flight, unless it has only such reads.
+    #[inline]
+    fn split_off_independent_reads(&mut self, batch: &mut Submission) -> Option<Submission> {
+        let writing = &mut self.writing_connections;
+        let is_mixed = std::mem::take(&mut self.has_independent_reads)
+            && (!batch.commands.is_empty() || !writing.is_empty());
+        let independent = (is_mixed && !batch.is_barrier).then(|| {
+            writing.extend(batch.local.callers.iter().filter(|one| !one.is_read));
+            batch.split_off_reads(|caller| !writing.contains(caller))
+        });
+        writing.clear();
+        independent
     }
 
     /// Builds the submission that registers a waiter for a blocking command, without running it or waiting for a quorum.
@@ -205,10 +262,6 @@ impl WriteBatcher {
         submission.local.bytes = submission.bytes();
         submission.local.core = self.core;
         self.on_submitted(submission.local.bytes);
-        if !submission.is_immediate {
-            submission.local.sequence = self.batch_number;
-            self.batch_number += 1;
-        }
         Some(submission)
     }
 
@@ -244,7 +297,7 @@ impl WriteBatcher {
     /// Records that a batch which this core proxied to the leader was executed there, at log index `index` or earlier.
     pub fn on_executed_by_leader(&mut self, local: &BatchOrigin, index: u64) {
         self.on_rejected(local.bytes);
-        if index > 0 {
+        if index > 0 && local.sequence > 0 {
             self.indexes.record(local.sequence, index);
         }
     }
@@ -268,6 +321,11 @@ impl BatchIndexes {
         self.0.push_back((number, index));
     }
 
+    #[inline]
+    fn last_number(&self) -> u64 {
+        self.0.back().map_or(0, |(number, _)| *number)
+    }
+
     fn log_index_upper_bound(&self, number: u64) -> u64 {
         let position = self.0.partition_point(|(found, _)| *found < number);
         match self.0.get(position).or(self.0.back()) {
@@ -280,6 +338,57 @@ impl BatchIndexes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::mutation;
+    use crate::node::order::proxy::commands_with_callers;
+    use crate::node::order::submission::internal_caller;
+
+    /// Pushes a command for each letter, from the connection of that name: a read in lower case, a write in upper case.
+    /// Renders the submissions in the same way. Connection `w` has a write in an earlier batch.
+    fn batches_of(writes: &mut WriteBatcher, letters: &str) -> String {
+        for letter in letters.chars() {
+            let caller = Caller {
+                client: letter.to_ascii_lowercase().into(),
+                is_read: letter.is_lowercase(),
+                ..internal_caller(0)
+            };
+            let key = [letter as u8];
+            let encode = |out: &mut Vec<u8>| mutation::write_slices(out, 1, 0, 0, &[&key]);
+            let last_write_batch = u64::from(letter == 'w');
+            match caller.is_read {
+                true => writes.push_read(caller, ReadOrder::Queued { last_write_batch }, encode),
+                false => writes.push(caller, false, encode),
+            }
+        }
+        let render = |batch: Submission| {
+            let logged = batch
+                .commands
+                .get(RESERVED_HEADER_BYTES..)
+                .unwrap_or_default();
+            let commands = commands_with_callers(logged, &batch.local);
+            String::from_iter(commands.map(|(caller, command)| {
+                let letter = char::from(mutation::first_argument(command).unwrap()[0]);
+                assert_eq!(caller.client, u64::from(letter.to_ascii_lowercase()));
+                letter
+            }))
+        };
+        Vec::from_iter(writes.take().into_iter().flatten().map(render)).join(" ")
+    }
+
+    #[test]
+    fn reads_of_connections_without_a_write_get_their_own_batch() {
+        let mut writes = WriteBatcher::new(0);
+        for (requests, batches) in [
+            ("abc", "abc"),
+            ("aBc", "ac B"),
+            ("abAcb", "bcb aA"),
+            ("awb", "ab w"),
+            ("aAa", "aAa"),
+        ] {
+            assert_eq!(batches_of(&mut writes, requests), batches);
+        }
+        writes.set_barrier();
+        assert_eq!(batches_of(&mut writes, "aBc"), "aBc");
+    }
 
     #[test]
     fn batch_lookup_returns_an_upper_bound_on_its_log_index() {

@@ -322,7 +322,7 @@ fn keys_expiring_together_are_removed_in_bounded_batches() {
         engine.start_iteration();
         engine.tick();
         engine.poll_key_expiry();
-        let [_, batch] = engine.writes.take();
+        let [_, _, batch] = engine.writes.take();
         let removals = batch.as_ref().map_or(0, |batch| batch.local.callers.len());
         assert!(removals <= EXPIRE_SCAN_KEYS, "{removals} in one iteration");
         proposed += removals;

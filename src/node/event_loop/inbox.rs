@@ -19,7 +19,7 @@ use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::groups::events::EventKind;
 use crate::node::order::proxy::{ProxyReplies, commands_with_callers};
-use crate::node::order::sequencer::Outgoing;
+use crate::node::order::sequencer::{Outgoing, Sequencer};
 use crate::node::order::submission::Submission;
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::node::raft_core::RaftCore;
@@ -187,7 +187,7 @@ impl Engine {
         };
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
-                self.publish_freshness(sequencer.fresh_as_of_ms());
+                self.publish_freshness(&sequencer);
                 did_work |= self.announce_progress();
                 break;
             };
@@ -261,12 +261,18 @@ impl Engine {
         }
     }
 
-    /// Call it only once the sequencer's output is drained.
+    /// Tells bounded and leased reads what the shards have been sent. Call it only once the sequencer's output is drained.
     #[inline]
-    fn publish_freshness(&mut self, fresh_as_of_ms: u64) {
+    fn publish_freshness(&mut self, sequencer: &Sequencer) {
+        let fresh_as_of_ms = sequencer.fresh_as_of_ms();
         if fresh_as_of_ms != self.freshness.published_ms() {
             self.router.raise_all_fences();
             self.freshness.publish(fresh_as_of_ms);
+        }
+        let index = (self.default_guarantees.reads_by_lease).then(|| sequencer.readable_index());
+        if let Some(index) = index.filter(|index| *index != self.read_lease.delivered_index()) {
+            self.router.raise_all_fences();
+            self.read_lease.set_delivered_index(index);
         }
     }
 

@@ -28,7 +28,7 @@ use crate::node::*;
 use crate::raft::{Applier, CheckpointChunks, CheckpointMeta};
 use crate::rt::free_port::free_port;
 use crate::rt::{self, Completion, Ring};
-use crate::shard::Caller;
+use crate::shard::{Caller, CallerPath};
 use crate::storage::checkpoint::tests::crash_copy;
 use crate::storage::checkpoint::{CheckpointPosition, Store};
 use crate::storage::log::Position;
@@ -242,7 +242,7 @@ fn internal_test_caller() -> Caller {
         seq: 0,
         core: 0,
         is_read: false,
-        is_ordered: true,
+        path: CallerPath::Ordered,
         protocol: Protocol::Resp2,
     }
 }

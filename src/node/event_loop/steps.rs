@@ -230,14 +230,14 @@ impl Engine {
     /// How long the core may sleep before its next deadline, up to `limit`.
     pub fn sleep_duration(&self, limit: Duration) -> Duration {
         let raft = self.raft.as_ref();
-        let commit_delay = raft.and_then(|raft| raft.sequencer.commit_delay());
+        let sequencer_delay = raft.and_then(|raft| raft.sequencer.next_delay());
         let pause = self.admission.pause_ms_left().map(Duration::from_millis);
         // Poll every millisecond while waiting for memory to be freed, or for another core to save the ACL users,
         // because neither event wakes this core.
         let polls =
             self.admission.oom.last_wait_ms == self.now_ms || self.user_source.is_holding_replies();
         let poll = polls.then_some(Duration::from_millis(1));
-        let earliest = commit_delay
+        let earliest = sequencer_delay
             .into_iter()
             .chain(pause)
             .chain(poll)

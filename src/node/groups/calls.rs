@@ -25,7 +25,7 @@ use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
 use crate::raft::response::unsupported;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
-use crate::shard::{Caller, ForwardedCommand};
+use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::forwarder::{ForwardedCommandReply, Forwarder, GroupCall, PAUSED_QUEUE};
 use super::gossip::Gossip;
@@ -81,7 +81,7 @@ impl Forwarding {
             seq: 0,
             core: 0,
             is_read: durability.is_none(),
-            is_ordered: true,
+            path: CallerPath::Ordered,
             protocol,
         };
         let part = ForwardedCommand {

@@ -6,6 +6,7 @@
 //! A *call* is one RPC to a group's leader. It carries all queued commands, except those
 //! of client connections that have another call in flight for the same slots. So a connection's commands on a slot stay
 //! in order when a call is refused, or when a group split moves the slot, and a slow call holds up no other connection.
+//! The connections that only read get calls of their own, which need not wait for a commit.
 //!
 //! A command that finds its slot locked is sent again after a backoff, which holds its connection like a call. No lock
 //! ends between two commands of a call, because the steps that unlock come first in it.
@@ -32,7 +33,7 @@ use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
 use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::node::order::timeouts::NoQuorumTimeout;
-use crate::shard::connection_order::{ConnectionId, connection};
+use crate::shard::connection_order::{ConnectionId, Connections, connection};
 use crate::shard::{Caller, ForwardedCommand, Handback};
 
 const OVERTAKEN_MESSAGE: &str =
@@ -165,6 +166,24 @@ struct CallTarget {
     group: u16,
     slots: SlotSet,
     leader: u64,
+    /// The call is of the kind [`CallKind::Reads`].
+    is_read_only: bool,
+}
+
+/// Whose commands a call carries. Holds the connections that have a write in the queue.
+#[derive(Clone, Copy)]
+enum CallKind<'c> {
+    Writes(&'c Connections),
+    Reads(&'c Connections),
+}
+
+impl CallKind<'_> {
+    fn includes(self, caller: &Caller) -> bool {
+        match self {
+            CallKind::Writes(writing) => writing.contains(caller),
+            CallKind::Reads(writing) => !writing.contains(caller),
+        }
+    }
 }
 
 impl CallItem for QueuedCommand {
@@ -374,8 +393,15 @@ impl Forwarder {
                 leaderless.push((*id, queue.backoff_ms));
                 continue;
             };
-            while let Some(call) = self.take_call(queue, (*id, map), &leader, now_ms) {
-                calls.push(call);
+            let callers = queue
+                .items
+                .iter()
+                .map(|item| &item.forwarded_command.caller);
+            let writing = Connections::of(callers.filter(|caller| !caller.is_read));
+            for kind in [CallKind::Writes(&writing), CallKind::Reads(&writing)] {
+                while let Some(call) = self.take_call(queue, (*id, map), (&leader, kind), now_ms) {
+                    calls.push(call);
+                }
             }
         }
         self.queues = queues;
@@ -392,10 +418,11 @@ impl Forwarder {
         &mut self,
         queue: &mut GroupQueue,
         (group, map): (u16, &GroupMap),
-        leader: &(u64, NodeAddress),
+        (leader, kind): (&(u64, NodeAddress), CallKind<'_>),
         now_ms: u64,
     ) -> Option<GroupCall> {
-        if queue.items.is_empty() {
+        let is_wanted = |item: &QueuedCommand| kind.includes(&item.forwarded_command.caller);
+        if !queue.items.iter().any(is_wanted) {
             return None;
         }
         let slots = map.routed_slots(group);
@@ -406,20 +433,26 @@ impl Forwarder {
                 .calls()
                 .filter(|call| shares_slots(call.target())),
         );
-        if busy.len() >= FORWARD_RPCS_IN_FLIGHT_MAX {
+        let is_read_only = matches!(kind, CallKind::Reads(_));
+        let alike = busy
+            .iter()
+            .filter(|call| call.target().is_read_only == is_read_only);
+        if alike.count() >= FORWARD_RPCS_IN_FLIGHT_MAX {
             return None;
         }
         let mut call = Call::new(CallTarget {
             group,
             slots,
             leader: leader.0,
+            is_read_only,
         });
         let (mut held, mut changes_shared_catalog) = (Vec::new(), None);
         while let Some(item) = queue.items.pop_front() {
             let ForwardedCommand {
                 caller, command, ..
             } = &item.forwarded_command;
-            if busy.iter().any(|call| call.has_connection(caller))
+            if !is_wanted(&item)
+                || busy.iter().any(|call| call.has_connection(caller))
                 || self
                     .lock_backoffs
                     .contains_key(&(group, connection(caller)))

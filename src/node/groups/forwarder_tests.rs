@@ -15,7 +15,7 @@ use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::tests::group_led_by;
 use crate::node::cluster::group_map::{GroupMap, LocalPause};
 use crate::node::order::remote::{Outcome, RemoteReplies};
-use crate::shard::{Caller, ForwardedCommand, Handback};
+use crate::shard::{Caller, CallerPath, ForwardedCommand, Handback};
 
 use super::forwarder::Forwarder;
 
@@ -52,7 +52,7 @@ impl Harness {
                 seq: 0,
                 core: 0,
                 is_read: command.starts_with(char::is_lowercase),
-                is_ordered: true,
+                path: CallerPath::Ordered,
                 protocol: Protocol::Resp2,
             },
             placement: Placement::Slot(slot),

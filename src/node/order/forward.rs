@@ -17,16 +17,14 @@
 //! Either the batch has been applied by then, or it never will be and is sent again. If it times out first (`timeouts`),
 //! its clients get `-UNCERTAIN`.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::base::clock::moving_average;
 use crate::base::error::Unavailable;
-use crate::base::limits::{
-    DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT,
-};
+use crate::base::limits::{ENTRIES_PIPELINED_MAX, ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT};
 
+use super::call_timing::CallTiming;
 use super::entry::{BatchId, EntryWriter};
 use super::forwarded::CallSequence;
 use super::output::Output;
@@ -78,29 +76,6 @@ pub(super) enum Readiness {
     AfterResponse,
 }
 
-/// How long forward calls take, and how much of that is the network's.
-#[derive(Default)]
-pub(super) struct CallTiming {
-    /// The average time from sending a call to its response.
-    call_time: Duration,
-    /// The recent minimum of a call's time outside the leader: the round trip, without queueing under load.
-    round_trip: Duration,
-}
-
-impl CallTiming {
-    pub fn record(&mut self, call_time: Duration, at_leader: Duration) {
-        self.call_time = moving_average(self.call_time, call_time);
-        let round_trip = call_time.saturating_sub(at_leader);
-        self.round_trip = round_trip.min(self.round_trip + round_trip / 16);
-    }
-
-    /// Whether the round trip is a large part of a call. If not, more calls only divide the clients over more entries.
-    fn is_distant(&self) -> bool {
-        self.round_trip >= Duration::from_micros(DISTANT_QUORUM_US_MIN)
-            && self.round_trip * 3 >= self.call_time
-    }
-}
-
 /// Sends this node's batches to the leader.
 #[derive(Default)]
 pub(super) struct BatchForwarder {
@@ -125,7 +100,7 @@ impl BatchForwarder {
         }
         match (self.pipelining, self.pipeline_end) {
             (CallPipelining::IfDistant, Some((_, sent_at))) if self.timing.is_distant() => {
-                let at = sent_at + self.timing.call_time / ENTRIES_PIPELINED_MAX as u32;
+                let at = sent_at + self.timing.pipelined_spacing();
                 match at <= Instant::now() {
                     true => Readiness::Now,
                     false => Readiness::At(at),
@@ -260,25 +235,5 @@ impl BatchForwarder {
                 }
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn leader_is_distant_only_if_the_network_takes_much_of_a_call() {
-        let mut timing = CallTiming::default();
-        let mut is_distant_after = |calls, network_us, leader_us| {
-            let [network, leader] = [network_us, leader_us].map(Duration::from_micros);
-            (0..calls).for_each(|_| timing.record(network + leader, leader));
-            timing.is_distant()
-        };
-        assert!(!is_distant_after(50, 100, 100), "one rack");
-        assert!(!is_distant_after(50, 1000, 5000), "a slow disk");
-        assert!(!is_distant_after(1, 10_000, 5000), "one slow call");
-        assert!(is_distant_after(50, 10_000, 11_000));
-        assert!(!is_distant_after(1, 100, 500), "a new leader nearby");
     }
 }

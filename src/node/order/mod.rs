@@ -14,6 +14,7 @@
 
 mod batching;
 pub mod call_id;
+mod call_timing;
 pub mod entry;
 mod eviction;
 pub mod forward;

@@ -21,7 +21,7 @@ use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::base::payload::Payload;
 use crate::command::{by_id, durability_floor, mutation};
 use crate::net::resp::{Protocol, encode_unavailable};
-use crate::shard::{BatchOrigin, Caller, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS};
+use crate::shard::{BatchOrigin, Caller, CallerPath, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS};
 use crate::storage::log::Position;
 
 use super::call_id::{CallId, CallMarker};
@@ -344,7 +344,7 @@ fn caller(client: u64, seq: usize, flags: u8) -> Caller {
         seq: seq as u32,
         core: 0,
         is_read: flags & COMMAND_FLAG_READ != 0,
-        is_ordered: true,
+        path: CallerPath::Ordered,
         protocol: match flags & COMMAND_FLAG_RESP3 {
             0 => Protocol::Resp2,
             _ => Protocol::Resp3,

@@ -18,8 +18,9 @@ use crate::shard::connection_order::LaterWrites;
 
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 use super::read_index::ReadIndex;
-use super::renewals::SlotFilter;
 use super::submission::Submission;
+
+mod reads;
 
 /// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
 /// reads.
@@ -40,6 +41,10 @@ pub struct Batch {
     pub outage_ms: u64,
     /// See [`Submission::required_term`].
     pub required_term: Option<u64>,
+    /// See [`Submission::is_barrier`].
+    is_barrier: bool,
+    /// The number of a batch that this batch's reads were found to wait for.
+    blocked_by: Option<u64>,
     state: BatchState,
 }
 
@@ -115,6 +120,8 @@ impl Batch {
             no_quorum_ms: 0,
             outage_ms: 0,
             required_term: submission.required_term,
+            is_barrier: submission.is_barrier,
+            blocked_by: None,
             state,
         }
     }
@@ -492,98 +499,9 @@ impl BatchQueue {
         found
     }
 
-    /// If the front batch is read-only and may run at log index `applied`, returns it with its read time.
-    pub fn runnable_reads(&self, is_standalone: bool, applied: u64) -> Option<(&Batch, u64)> {
-        let front = self.batches.front()?;
-        let BatchState::ReadOnly { round, index } = front.state else {
-            return None;
-        };
-        if is_standalone {
-            return Some((front, front.submitted_unix_ms));
-        }
-        let read = index.filter(|read| read.index <= applied)?;
-        // Batches and rounds are numbered by the same counter.
-        assert!(
-            round > Some(front.number.max(self.reads_restarted_at)),
-            "a read index must be requested after its reads arrive, and after reads are restarted"
-        );
-        match read.leader_ms {
-            None => Some((front, front.submitted_unix_ms)),
-            // That write may have an earlier stamp than `leader_ms`, so the reads run with it, at its time.
-            Some(_) if self.is_followed_by_sent_write(front) => None,
-            Some(leader_ms) => Some((front, leader_ms)),
-        }
-    }
-
-    /// Whether a connection with a read in `reads` has a later write that was sent to the leader.
-    fn is_followed_by_sent_write(&self, reads: &Batch) -> bool {
-        let mut writes = LaterWrites::default();
-        for batch in &self.batches {
-            if batch.origin.core == reads.origin.core && !batch.is_unsent() {
-                writes.add(&batch.origin.callers);
-            }
-        }
-        writes.follows_any(&reads.origin.callers)
-    }
-
-    /// Pops the batch that [`BatchQueue::runnable_reads`] has returned.
-    pub fn pop_reads(&mut self) -> Option<Arc<BatchOrigin>> {
-        self.batches.pop_front().map(Batch::into_read_only_origin)
-    }
-
     /// The number of the latest batch, call or round.
     pub fn last_number(&self) -> u64 {
         self.last_number
-    }
-
-    /// The slots in which the reads of a round can find a key expired.
-    pub fn slots_of_round(&self, number: u64) -> SlotFilter {
-        let mut slots = SlotFilter::EMPTY;
-        for batch in &self.batches {
-            if matches!(batch.state, BatchState::ReadOnly { round, .. } if round == Some(number)) {
-                slots.add_reads(&batch.origin.reads);
-            }
-        }
-        slots
-    }
-
-    pub fn has_reads_without_round(&self) -> bool {
-        self.batches
-            .iter()
-            .any(|batch| matches!(batch.state, BatchState::ReadOnly { round: None, .. }))
-    }
-
-    pub fn start_read_round(&mut self, number: u64) {
-        for batch in &mut self.batches {
-            if let BatchState::ReadOnly { round, .. } = &mut batch.state {
-                round.get_or_insert(number);
-            }
-        }
-    }
-
-    /// Assigns `read_index` to the round's reads. If it is `None`, they wait for another round.
-    pub fn end_read_round(&mut self, number: u64, read_index: Option<ReadIndex>) {
-        for batch in &mut self.batches {
-            if let BatchState::ReadOnly { round, index } = &mut batch.state
-                && *round == Some(number)
-            {
-                *index = read_index;
-                if read_index.is_none() {
-                    *round = None;
-                }
-            }
-        }
-    }
-
-    /// Makes all reads wait for a new round, even those that already have a read index. That index may belong to an
-    /// uncommitted entry, and the next leader's log may never grow that far.
-    pub fn restart_reads(&mut self) {
-        self.reads_restarted_at = self.last_number;
-        for batch in &mut self.batches {
-            if let BatchState::ReadOnly { round, index } = &mut batch.state {
-                (*round, *index) = (None, None);
-            }
-        }
     }
 
     /// Requeues the batches in doubt that were sent before `term`. An entry of `term` has been applied and they did not

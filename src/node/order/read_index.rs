@@ -1,13 +1,20 @@
 //! ReadIndex rounds for linearizable reads. Also tracks when this node was last known to be up to date, which bounds
 //! its staleness.
 //!
-//! A *round* requests one read index from the leader for all waiting reads. One round runs at a time. Reads queued just
-//! before a write batch from this node need no round: that batch enters the log after they arrived, so its index serves
-//! as their read index.
+//! A *round* requests one read index from the leader for all reads that have none under way. If the quorum is nearby,
+//! the next round waits for the previous one unless that is overdue, so that higher load makes rounds larger. If it is
+//! distant, rounds are evenly spaced over the round trip. Reads that are queued before a write batch from this node
+//! also run when that commits: it entered the log after they arrived, so its index serves as their read index.
 
-use crate::base::limits::LEADER_REQUEST_RETRY_MS;
+use std::time::{Duration, Instant};
 
+use crate::base::limits::{ENTRIES_PIPELINED_MAX, LEADER_REQUEST_RETRY_MS};
+
+use super::call_timing::CallTiming;
 use super::queue::BatchQueue;
+
+/// Twice as many as the spacing aims for, so that a late response does not hold up the next rounds.
+const ROUNDS_IN_FLIGHT_MAX: usize = 2 * ENTRIES_PIPELINED_MAX;
 
 /// The result of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +36,13 @@ impl ReadIndex {
 
 #[derive(Default)]
 pub struct ReadRounds {
-    round_in_flight: Option<ReadIndexRound>,
+    /// Oldest first.
+    in_flight: Vec<ReadIndexRound>,
+    timing: CallTiming,
+    /// Replaces the spacing that follows from `timing`, in tests.
+    fixed_spacing: Option<Duration>,
+    /// When the next round may start, if reads wait only for that.
+    delayed_until: Option<Instant>,
     /// When to retry after a failed round.
     retry_after_ms: u64,
     freshness: Freshness,
@@ -38,6 +51,7 @@ pub struct ReadRounds {
 struct ReadIndexRound {
     number: u64,
     started_ms: u64,
+    started_at: Instant,
 }
 
 #[derive(Default)]
@@ -45,26 +59,61 @@ struct Freshness {
     /// Every entry that was committed before this monotonic time has been handed to the shards. 0 if no such time is
     /// known.
     fresh_as_of_ms: u64,
-    /// The start time of the last successful round. It becomes `fresh_as_of_ms` once the shards have been handed the
-    /// entries up to `pending_read_index`.
-    pending_fresh_as_of_ms: u64,
-    pending_read_index: Option<u64>,
+    /// The read indexes and start times of successful rounds. Such a time becomes `fresh_as_of_ms` once the shards have
+    /// been handed the entries up to its index.
+    pending: Vec<(u64, u64)>,
 }
 
 impl ReadRounds {
-    /// Starts a round, if reads need one and none is in flight.
-    pub fn start(&mut self, queue: &mut BatchQueue, now_ms: u64) -> Option<u64> {
-        let waits = self.round_in_flight.is_some() || now_ms < self.retry_after_ms;
-        if waits || !queue.has_reads_without_round() {
+    #[cfg(test)]
+    pub fn with_spacing(spacing: Duration) -> ReadRounds {
+        ReadRounds {
+            fixed_spacing: Some(spacing),
+            ..ReadRounds::default()
+        }
+    }
+
+    /// Starts a round, if reads need one and the rounds in flight allow it.
+    pub fn start(&mut self, queue: &mut BatchQueue, now_ms: impl FnOnce() -> u64) -> Option<u64> {
+        if self.in_flight.len() >= ROUNDS_IN_FLIGHT_MAX || !queue.has_reads_without_round() {
             return None;
         }
+        let now = Instant::now();
+        let earliest = self
+            .in_flight
+            .last()
+            .map(|last| last.started_at + self.spacing());
+        self.delayed_until = earliest.filter(|earliest| now < *earliest);
+        if self.delayed_until.is_some() {
+            return None;
+        }
+        let started_ms = Some(now_ms()).filter(|now_ms| *now_ms >= self.retry_after_ms)?;
         let number = queue.allocate_number();
         queue.start_read_round(number);
-        self.round_in_flight = Some(ReadIndexRound {
+        self.in_flight.push(ReadIndexRound {
             number,
-            started_ms: now_ms,
+            started_ms,
+            started_at: now,
         });
         Some(number)
+    }
+
+    fn spacing(&self) -> Duration {
+        match self.fixed_spacing {
+            Some(spacing) => spacing,
+            None if self.timing.is_distant() => self.timing.pipelined_spacing(),
+            None => self.timing.overdue_after(),
+        }
+    }
+
+    /// The time until the next round may start, if reads wait only for that.
+    pub fn delay(&self) -> Option<Duration> {
+        let until = self.delayed_until?;
+        Some(until.saturating_duration_since(Instant::now()))
+    }
+
+    pub fn clear_delay(&mut self) {
+        self.delayed_until = None;
     }
 
     /// Completes a round. It has failed if `index` is `None`.
@@ -75,22 +124,31 @@ impl ReadRounds {
         queue: &mut BatchQueue,
         now_ms: u64,
     ) {
-        let round = self.round_in_flight.take_if(|round| round.number == number);
-        if index.is_none() {
-            self.retry_after_ms = now_ms + LEADER_REQUEST_RETRY_MS;
-        } else if let Some(round) = round {
-            self.freshness.pending_fresh_as_of_ms = round.started_ms;
-            self.freshness.pending_read_index = index.map(|read| read.index);
+        let position = self.in_flight.iter().position(|one| one.number == number);
+        let round = position.map(|position| self.in_flight.remove(position));
+        match (index, round) {
+            (None, _) => self.retry_after_ms = now_ms + LEADER_REQUEST_RETRY_MS,
+            (Some(read), Some(round)) => {
+                let elapsed = round.started_at.elapsed();
+                self.timing.record(elapsed, Duration::ZERO);
+                let pending = &mut self.freshness.pending;
+                pending.truncate(ROUNDS_IN_FLIGHT_MAX);
+                pending.push((read.index, round.started_ms));
+            }
+            (Some(_), None) => {}
         }
         queue.end_read_round(number, index);
     }
 
     /// Records that the log entries up to `index` have been handed to the shards.
     pub fn on_delivered(&mut self, index: u64) {
-        let pending = &mut self.freshness.pending_read_index;
-        if pending.take_if(|pending| index >= *pending).is_some() {
-            self.freshness.fresh_as_of_ms = self.freshness.pending_fresh_as_of_ms;
-        }
+        let fresh_as_of_ms = &mut self.freshness.fresh_as_of_ms;
+        self.freshness.pending.retain(|(read_index, started_ms)| {
+            if *read_index <= index {
+                *fresh_as_of_ms = (*fresh_as_of_ms).max(*started_ms);
+            }
+            *read_index > index
+        });
     }
 
     pub fn fresh_as_of_ms(&self) -> u64 {
@@ -101,9 +159,9 @@ impl ReadRounds {
         self.retry_after_ms = 0;
     }
 
-    /// Abandons the round in flight. All reads wait for a new one.
+    /// Abandons the rounds in flight. All reads wait for a new one.
     pub fn restart(&mut self, queue: &mut BatchQueue) {
-        self.round_in_flight = None;
+        self.in_flight.clear();
         queue.restart_reads();
     }
 

@@ -23,9 +23,10 @@
 //!   appended, and no batch is sent while an earlier one is in doubt.
 //! - A batch in doubt is sent again only once it cannot be in the log: its fence or an entry of a later term has been
 //!   applied, and the batch did not appear before it.
-//! - Reads queue after the writes of their connection. They run once they are at the front of the queue and their read
-//!   index is applied, or right before a later write batch: that batch entered the log after the reads arrived, so the
-//!   state is recent enough. Reads after a proxied batch use a read index that was requested after its response.
+//! - Reads queue after the writes of their connection. They run once no earlier batch of their connection is left and
+//!   their read index is applied, or right before a later write batch: that batch entered the log after the reads
+//!   arrived, so the state is recent enough. Reads after a proxied batch use a read index that was requested after its
+//!   response.
 //! - No entry finds a key alive that a linearizable read has found expired (`renewals`).
 //! - A read never sees a later write of its connection. If that write fails with an unknown outcome, the read fails too.
 //! - Timeouts use the monotonic clock, so setting the time does not affect them. An entry's timestamp is Unix time.
@@ -138,6 +139,12 @@ struct ApplyProgress {
     recovery_index: u64,
     /// Batches whose replies wait for every voter, with their entries.
     awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
+}
+
+impl ApplyProgress {
+    fn index(&self) -> u64 {
+        self.position.index.max(self.fragment_index)
+    }
 }
 
 /// When the sequencer must next look for work, refresh the Raft status, and retry sending.
@@ -351,6 +358,7 @@ impl Sequencer {
         !state.output.is_empty()
             || state.schedule.needs_poll
             || state.proposals.is_commit_delay_over()
+            || state.read_rounds.delay() == Some(Duration::ZERO)
             || state.eviction.has_postponed_search()
     }
 
@@ -411,9 +419,11 @@ impl Sequencer {
         batcher.reject_forwarded_batches(|node| nodes.contains(&node));
     }
 
-    /// The remaining group commit delay.
-    pub fn commit_delay(&self) -> Option<Duration> {
-        self.state.borrow().proposals.commit_delay()
+    /// The time until a delayed entry, call or read index round is due.
+    pub fn next_delay(&self) -> Option<Duration> {
+        let state = self.state.borrow();
+        let delays = [state.proposals.commit_delay(), state.read_rounds.delay()];
+        delays.into_iter().flatten().min()
     }
 
     pub fn set_admission_gate(&self, gate: AdmissionGate) {
@@ -508,6 +518,7 @@ impl SequencerState {
     fn without_pipelining(node: u64) -> Self {
         SequencerState {
             proposals: Proposals::without_pipelining(),
+            read_rounds: ReadRounds::with_spacing(Duration::from_secs(3600)),
             ..SequencerState::new(node)
         }
     }

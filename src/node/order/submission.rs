@@ -2,9 +2,10 @@
 
 use crate::base::clock;
 use crate::client::INTERNAL_CLIENT;
+use crate::command::mutation;
 use crate::net::resp::Protocol;
 use crate::shard::{
-    BatchOrigin, Caller, IsConfined, OnLock, POP_TRACKER_CLIENT, Plan, PlanOptions,
+    BatchOrigin, Caller, CallerPath, IsConfined, OnLock, POP_TRACKER_CLIENT, Plan, PlanOptions,
 };
 
 use super::entry::RESERVED_HEADER_BYTES;
@@ -20,6 +21,8 @@ pub struct Submission {
     /// The submission has only reads that need not wait for an earlier write of their connection. They run at the
     /// current log position, unless an entry in flight could renew one of their keys (`renewals.rs`).
     pub is_immediate: bool,
+    /// No later read of the core overtakes the batch, because it caches a script that such a read may run.
+    pub is_barrier: bool,
     /// If set, the batch is rejected rather than sent unless this node is the leader in this term.
     pub required_term: Option<u64>,
 }
@@ -36,7 +39,7 @@ impl Submission {
                 on_lock: OnLock::Run,
                 ..BatchOrigin::default()
             },
-            is_immediate: true,
+            is_immediate: caller.path != CallerPath::Leased,
             ..Submission::default()
         }
     }
@@ -51,6 +54,27 @@ impl Submission {
             let plan = Plan::new(commands, Some(&self.local), routing, is_confined);
             self.local.plan = Some(Box::new(plan));
         }
+    }
+
+    /// Moves the reads of the callers that `is_moved` selects to a submission of their own.
+    pub fn split_off_reads(&mut self, is_moved: impl Fn(&Caller) -> bool) -> Submission {
+        let mut moved = Submission::default();
+        let reads = std::mem::take(&mut self.local.reads);
+        let mut rest = &reads[..];
+        for caller in std::mem::take(&mut self.local.callers) {
+            let length = match caller.is_read {
+                true => mutation::parse_header(rest).map_or(rest.len(), |header| header.length),
+                false => 0,
+            };
+            let target = match caller.is_read && is_moved(&caller) {
+                true => &mut moved.local,
+                false => &mut self.local,
+            };
+            target.callers.push(caller);
+            target.reads.extend_from_slice(&rest[..length]);
+            rest = &rest[length..];
+        }
+        moved
     }
 
     /// Whether all writes come from the server itself, such as the deletion of expired keys, rather than from clients.
@@ -74,7 +98,7 @@ pub fn internal_caller(core: usize) -> Caller {
         seq: 0,
         core: core as u8,
         is_read: false,
-        is_ordered: true,
+        path: CallerPath::Ordered,
         protocol: Protocol::Resp2,
     }
 }

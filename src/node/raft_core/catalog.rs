@@ -309,7 +309,7 @@ impl RaftCore {
         }
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
-            cluster.rpc.update_lease_waiver();
+            cluster.rpc.update_lease();
             if Feature::CallPipelining.is_in(version) {
                 self.sequencer
                     .set_call_pipelining(CallPipelining::IfDistant);

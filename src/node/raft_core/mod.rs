@@ -191,7 +191,7 @@ impl RaftCore {
             transport.set_checkpoint_bytes_per_second(bytes_per_second);
             transport.set_admission(peer_auth_settings(config));
             cluster.rpc.reads_by_lease.set(config.reads_by_lease());
-            cluster.rpc.update_lease_waiver();
+            cluster.rpc.update_lease();
             cluster
                 .rpc
                 .version_max

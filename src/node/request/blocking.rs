@@ -19,10 +19,11 @@ use crate::net::resp::{Args, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::outbox::ShardHost;
+use crate::node::core::writes::ReadOrder;
 use crate::node::groups::usage::SplitImpact;
 use crate::node::raft_status::RaftRole;
 use crate::shard::{
-    Caller, RemoteWait, Shard, UnblockReason, WaiterId, WaiterRetry, wait_deadline_ms,
+    Caller, CallerPath, RemoteWait, Shard, UnblockReason, WaiterId, WaiterRetry, wait_deadline_ms,
 };
 
 use super::dispatch::ShardTarget;
@@ -61,9 +62,9 @@ impl Engine {
         if spec.route == Route::Read
             || may_read_first && client.blocking.did_same_request_block(hash)
         {
-            let (caller, after_batch) = self.reserve_ordered_read(client, id);
+            let (caller, order) = self.reserve_ordered_read(client, id);
             let (pops, catalog) = (&mut self.outbox.pops, &self.catalog);
-            self.writes.push_read(caller, after_batch, |reads| {
+            self.writes.push_read(caller, order, |reads| {
                 let to = (&mut *client, &caller);
                 encode_tracked(pops, catalog, to, (request, durability), slot, reads)
             });
@@ -97,7 +98,7 @@ impl Engine {
         );
         let caller = Caller {
             is_read: false,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             ..client.caller(self.core, id, seq)
         };
         let (pops, to) = (&mut self.outbox.pops, (&mut *client, &caller));
@@ -199,7 +200,13 @@ impl Engine {
         let caller = call.caller.for_waiter(call.waiter, self.core, call.is_read);
         let write = |commands: &mut Vec<u8>| commands.extend_from_slice(&call.command);
         if caller.is_read {
-            return self.writes.push_read(caller, call.needs_read_index, write);
+            let order = match call.needs_read_index {
+                true => ReadOrder::Queued {
+                    last_write_batch: 0,
+                },
+                false => ReadOrder::Immediate,
+            };
+            return self.writes.push_read(caller, order, write);
         }
         let level = self.keyspace_write_durability(call.durability);
         match self.prepare_batch(level) {

@@ -1,6 +1,8 @@
 //! Routes reads. A read runs directly on this core's shard, or is sent to another core in one message per event loop
 //! iteration, or is queued to run in Raft log order, between the committed writes.
 //!
+//! A linearizable read in a cluster runs directly only under the leader's lease (`raft/lease.rs`).
+//!
 //! A shard is *fenced* while direct reads must wait for it to apply more of the log. This keeps multi-shard commands
 //! atomic, and writes in log order (`shard/router.rs`).
 
@@ -13,8 +15,9 @@ use crate::features::pubsub::Scripts;
 use crate::features::tracking::ClientRef;
 use crate::net::resp::{Args, CommandCost, Protocol, Reply};
 use crate::node::core::engine::Engine;
+use crate::node::core::writes::ReadOrder;
 use crate::node::raft_status::RaftRole;
-use crate::shard::{Caller, Shard};
+use crate::shard::{Caller, CallerPath, Shard};
 
 use super::dispatch::ShardTarget;
 use super::scope::multi_shard_header_slot;
@@ -50,27 +53,49 @@ impl Engine {
         let ShardTarget::One(slot, shard) = self.shard_target(spec, args) else {
             return self.read_multi_shard(client, request);
         };
-        if client.has_ordered_request_in_flight()
-            || !self.can_read_locally(client)
-            || self.needs_script_call_hooks(client, spec)
-        {
+        let Some(path) = self.direct_path(client, spec) else {
             return self.read_in_log_order(client, request, slot);
-        }
+        };
         match &self.shard {
             Some(local)
                 if local.id() == shard
                     && local.can_read_any_key()
                     && !local.must_wait_for_fence() =>
             {
-                self.read_local(client, request)
+                self.read_local(client, request, path)
             }
-            _ => self.read_remote(client, request, slot, shard),
+            _ => self.read_remote(client, request, (slot, shard), path),
         }
+    }
+
+    /// How this connection's next read may bypass the log, if at all.
+    #[inline]
+    fn direct_path(&self, client: &Client, spec: &Spec) -> Option<CallerPath> {
+        if client.has_ordered_request_in_flight() || self.needs_script_call_hooks(client, spec) {
+            return None;
+        }
+        if self.can_read_locally(client) {
+            return Some(CallerPath::Direct);
+        }
+        let is_leased = self.default_guarantees.reads_by_lease && self.is_covered_by_lease();
+        is_leased.then_some(CallerPath::Leased)
+    }
+
+    /// Whether a read that has arrived is linearizable on any shard that has passed its fence.
+    fn is_covered_by_lease(&self) -> bool {
+        // The lease comes before the shard's checks, which must see every fence that it covers.
+        matches!(self.status.raft.role, RaftRole::Leader { .. })
+            && !self.is_quarantined()
+            && !self.writes.has_barrier()
+            && self.read_lease.covers_direct_read()
+            && (self.shard.as_ref()).is_some_and(|own| {
+                own.is_current_for_direct_reads() && !own.may_have_locked_slots()
+            })
     }
 
     /// Runs a read directly on this core's shard, which must not be involved in a multi-shard command.
     #[inline]
-    fn read_local(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+    fn read_local(&mut self, client: &mut Client, request: Request<'_>, path: CallerPath) -> Flow {
         let Request { id, spec, args } = request;
         let now_ms = self.leader_now_ms();
         let Some(local) = &mut self.shard else {
@@ -102,6 +127,7 @@ impl Engine {
         let timing = timing.ensure_started_if(outcome.as_ref().is_ok_and(Reply::is_large_bulk));
         let reply_bytes = outcome.as_ref().map_or(0, Reply::encoded_bytes);
         client.reply_with_outcome(outcome);
+        self.metrics.counters.leased_reads += u64::from(path == CallerPath::Leased);
         if let Some(absent) = absent {
             let missed = absent.into_missed_keys(&context);
             self.outbox.pubsub.notify_misses(db, &missed);
@@ -134,8 +160,8 @@ impl Engine {
         &mut self,
         client: &mut Client,
         request: Request<'_>,
-        slot: u16,
-        shard: usize,
+        (slot, shard): (u16, usize),
+        path: CallerPath,
     ) -> Flow {
         let Request { id, spec, args } = request;
         let (core, now_ms) = (self.layout.core_of(shard), self.leader_now_ms());
@@ -152,8 +178,12 @@ impl Engine {
             return Flow::Retry;
         }
         client.read_window.start();
+        self.metrics.counters.leased_reads += u64::from(path == CallerPath::Leased);
         let seq = client.reserve_remote_reply();
-        let caller = client.caller(self.core, id, seq);
+        let caller = Caller {
+            path,
+            ..client.caller(self.core, id, seq)
+        };
         let command = (spec.id, slot, client.session.db);
         if let Some(local) = local {
             let mut bytes = Vec::new();
@@ -211,7 +241,11 @@ impl Engine {
     /// Queues a read in log order, where it waits for its connection's earlier writes or for a read index.
     fn read_in_log_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
         let Request { id, spec, args } = request;
-        if !self.has_capacity() || !client.read_window.has_capacity() {
+        // A direct read in flight could run after this one, and see a later state.
+        if !self.has_capacity()
+            || client.has_remote_request_in_flight()
+            || !client.read_window.has_capacity()
+        {
             return Flow::Retry;
         }
         self.push_read(client, id, spec.id, slot, args);
@@ -227,18 +261,11 @@ impl Engine {
         {
             return Flow::Retry;
         }
-        let may_run_locally =
-            self.layout.shards == 1 && !self.needs_script_call_hooks(client, spec);
-        let is_direct = may_run_locally
-            && !client.has_ordered_request_in_flight()
-            && self.can_read_locally(client);
-        if is_direct
-            && self
-                .shard
-                .as_ref()
-                .is_some_and(|local| local.can_read_any_key())
+        if self.layout.shards == 1
+            && let Some(path) = self.direct_path(client, spec)
+            && self.shard.as_ref().is_some_and(Shard::can_read_any_key)
         {
-            return self.read_local(client, request);
+            return self.read_local(client, request, path);
         }
         let slot = multi_shard_header_slot(&self.catalog, client, spec);
         self.push_read(client, id, spec.id, slot, args);
@@ -254,9 +281,9 @@ impl Engine {
         slot: u16,
         args: Args<'_>,
     ) {
-        let (caller, after_batch) = self.reserve_ordered_read(client, id);
+        let (caller, order) = self.reserve_ordered_read(client, id);
         let db = client.session.db;
-        self.writes.push_read(caller, after_batch, |reads| {
+        self.writes.push_read(caller, order, |reads| {
             encode_client_command(client, &self.catalog, reads, (command, slot, db), args);
         });
     }
@@ -274,37 +301,44 @@ impl Engine {
         let seq = client.reserve_immediate_read();
         let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
         let caller = self.ordered_read_caller(client, id, seq);
-        self.writes.push_read(caller, false, |reads| {
-            encode_client_command(client, &self.catalog, reads, header, args);
-        });
+        self.writes
+            .push_read(caller, ReadOrder::Immediate, |reads| {
+                encode_client_command(client, &self.catalog, reads, header, args);
+            });
         Flow::Continue
     }
 
-    /// Reserves the reply to a read in log order. Returns its caller, and whether it must run after the current batch.
+    /// Reserves the reply to a read in log order. Returns its caller, and when it may run.
     #[inline]
-    pub(super) fn reserve_ordered_read(&self, client: &mut Client, id: u64) -> (Caller, bool) {
-        let after_batch = self.must_read_after_batch(client);
+    pub(super) fn reserve_ordered_read(&self, client: &mut Client, id: u64) -> (Caller, ReadOrder) {
+        let order = self.read_order(client);
         client.read_window.start();
-        let seq = match after_batch {
-            true => client.reserve_ordered_reply(),
-            false => client.reserve_immediate_read(),
+        let seq = match order {
+            ReadOrder::Immediate => client.reserve_immediate_read(),
+            ReadOrder::Queued { .. } => {
+                let seq = client.reserve_ordered_reply();
+                client.order.on_batched(self.writes.batch_number(), seq);
+                seq
+            }
         };
-        if after_batch {
-            client.order.on_batched(self.writes.batch_number(), seq);
-        }
-        (self.ordered_read_caller(client, id, seq), after_batch)
+        (self.ordered_read_caller(client, id, seq), order)
     }
 
-    /// Whether this connection's reads must be ordered after the current write batch, instead of running at the last
-    /// applied log position.
-    pub(super) fn must_read_after_batch(&self, client: &Client) -> bool {
-        client.has_batched_request_in_flight() || !self.can_read_locally(client)
+    /// When this connection's next read in log order may run.
+    #[inline]
+    pub(super) fn read_order(&self, client: &Client) -> ReadOrder {
+        match client.has_batched_request_in_flight() || !self.can_read_locally(client) {
+            true => ReadOrder::Queued {
+                last_write_batch: client.last_write_batch,
+            },
+            false => ReadOrder::Immediate,
+        }
     }
 
     /// The recipient of the reply to a connection's request number `seq`, marked as a read that runs in log order.
     pub(super) fn ordered_read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
         Caller {
-            is_ordered: true,
+            path: CallerPath::Ordered,
             ..client.caller(self.core, id, seq)
         }
     }

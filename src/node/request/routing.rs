@@ -17,7 +17,7 @@ use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
-use crate::shard::{Caller, ForwardedCommand};
+use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::scope::has_cluster_scope;
 
@@ -179,7 +179,7 @@ impl Engine {
         let level = self.write_durability(spec.id, durability);
         let mut caller = Caller {
             is_read: !writes,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             ..client.caller(self.core, id, 0)
         };
         let mut command = Vec::new();

@@ -587,7 +587,7 @@ impl Engine {
                 version: 0,
                 key: key.to_vec(),
             };
-            let after = self.must_read_after_batch(client);
+            let order = self.read_order(client);
             let seq = client.reserve_watch_version(watched, index + 1 == args.len());
             client.read_window.start();
             let caller = self.ordered_read_caller(client, id, seq);
@@ -597,7 +597,7 @@ impl Engine {
             let placement = Placement::Slot(slot_of(key));
             if self.runs_in_local_group(placement) {
                 client.order.on_batched(self.writes.batch_number(), seq);
-                self.writes.push_read(caller, after, write);
+                self.writes.push_read(caller, order, write);
                 continue;
             }
             let mut command = Vec::new();

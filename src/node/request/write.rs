@@ -14,7 +14,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::pop_tracker::PopTracker;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
-use crate::shard::Caller;
+use crate::shard::{Caller, CallerPath};
 
 use super::dispatch::ShardTarget;
 use super::scope::multi_shard_header_slot;
@@ -124,7 +124,7 @@ impl Engine {
         client.order.on_batched(client.last_write_batch, seq);
         let caller = Caller {
             is_read: false,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             ..client.caller(self.core, id, seq)
         };
         Some((caller, level >= Durability::High))
@@ -209,6 +209,7 @@ impl Engine {
     pub(super) fn cache_script(&mut self, spec: &Spec, args: Args<'_>) -> bool {
         let is_new = self.has_capacity() && has_uncached_script(&self.catalog, spec, args);
         if is_new {
+            self.writes.set_barrier();
             self.writes
                 .push(internal_caller(self.core), false, |commands| {
                     let body = args.get(1);

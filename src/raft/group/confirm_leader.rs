@@ -6,14 +6,16 @@
 //! back to openraft's ReadIndex round, which sends a heartbeat to every member.
 //!
 //! A follower includes its vote when it requests a read index. In a group of three, that vote and the leader's are a
-//! quorum, so no query is needed.
+//! quorum, so no query is needed. A learner, or a follower in a larger group, queries the missing voters itself while
+//! its request is under way. It names them in the request, and the leader counts them by its own membership.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use openraft::{AsyncRuntime, ReadPolicy};
@@ -21,6 +23,7 @@ use openraft::{AsyncRuntime, ReadPolicy};
 use crate::base::clock::moving_average;
 use crate::base::limits::{
     READ_INDEX_FALLBACK_MS_MIN, READ_INDEX_FALLBACK_ROUND_TRIPS, READ_INDEX_VOTER_BACKOFF_MS,
+    READ_INDEX_VOTER_PROBE_MS,
 };
 use crate::raft::peers::{MemberAddresses, Peer, RaftTransport};
 use crate::raft::runtime::Glommio;
@@ -34,6 +37,15 @@ use super::Group;
 pub struct CurrentVote {
     pub term: u64,
     pub leader: u64,
+}
+
+impl From<Vote> for CurrentVote {
+    fn from(vote: Vote) -> CurrentVote {
+        CurrentVote {
+            term: vote.leader_id.term,
+            leader: vote.leader_id.node_id,
+        }
+    }
 }
 
 /// Sends requests to the other voters, bypassing openraft.
@@ -54,6 +66,17 @@ struct VoterStats {
     round_trip: Duration,
     /// The time of the last request, if it failed.
     failed_at: Option<Instant>,
+    /// When a follower last chose or probed the voter.
+    queried_at: Option<Instant>,
+    /// The voter has confirmed the last request in time.
+    has_confirmed: bool,
+}
+
+/// A follower's queries to other voters, whose confirmation a read index needs.
+pub struct VoterQueries {
+    pub voters: Vec<u64>,
+    /// Whether they all follow the leader.
+    pub confirmed: LocalBoxFuture<'static, bool>,
 }
 
 impl VoterClient {
@@ -91,7 +114,31 @@ impl VoterClient {
         let voter = stats.entry(id).or_default();
         voter.round_trip = moving_average(voter.round_trip, started.elapsed());
         voter.failed_at = matches!(response, Ok(Err(_))).then_some(started);
-        matches!(response, Ok(Ok(true)))
+        voter.has_confirmed = matches!(response, Ok(Ok(true)));
+        voter.has_confirmed
+    }
+
+    /// Whether all of `voters`, which typically take `round_trip`, confirm the leader of `vote` without a long delay.
+    async fn confirm_all(
+        &self,
+        (voters, round_trip): (Vec<u64>, Duration),
+        vote: Vote,
+        timeout_max: Duration,
+    ) -> bool {
+        let timeout = (round_trip * READ_INDEX_FALLBACK_ROUND_TRIPS)
+            .max(Duration::from_millis(READ_INDEX_FALLBACK_MS_MIN))
+            .min(timeout_max);
+        let requests = voters.iter().map(|id| self.confirm(*id, vote, timeout));
+        join_all(requests).await.into_iter().all(|follows| follows)
+    }
+
+    /// Whether `id` promises the leader of `vote` to hold its next vote for `duration`.
+    pub(super) async fn request_promise(&self, id: u64, vote: Vote, duration: Duration) -> bool {
+        let Some((peers, voter)) = self.transport_to(id) else {
+            return false;
+        };
+        let response = peers.request_promise(&voter, vote, duration).await;
+        response.unwrap_or(false)
     }
 
     /// Whether `id` confirms within `timeout` that it would accept a leadership transfer.
@@ -164,16 +211,45 @@ impl VoterClient {
         let slowest = slowest.max().unwrap_or_default();
         (voters.len() == count).then_some((voters, slowest))
     }
+
+    /// As [`nearest_voters`](Self::nearest_voters), for a follower, which gets no heartbeat responses. It chooses among
+    /// the voters that have confirmed its last request, and probes the others apart from any read.
+    fn nearest_confirming_voters(
+        self: &Rc<Self>,
+        mut voters: Vec<u64>,
+        count: usize,
+        (vote, probe_timeout): (Vote, Duration),
+    ) -> Option<(Vec<u64>, Duration)> {
+        let (mut stats, now) = (self.stats.borrow_mut(), Instant::now());
+        let (mut chosen, mut slowest, mut probed) = (Vec::new(), Duration::ZERO, Vec::new());
+        voters.sort_by_key(|id| stats.get(id).map(|voter| voter.round_trip));
+        let interval = Duration::from_millis(READ_INDEX_VOTER_PROBE_MS);
+        for id in voters {
+            let voter = stats.entry(id).or_default();
+            if voter.has_confirmed && chosen.len() < count {
+                chosen.push(id);
+                slowest = voter.round_trip;
+            } else if voter.queried_at.is_none_or(|at| now - at >= interval) {
+                probed.push(id);
+            } else {
+                continue;
+            }
+            voter.queried_at = Some(now);
+        }
+        drop(stats);
+        for id in probed {
+            let client = self.clone();
+            let probe = async move { client.confirm(id, vote, probe_timeout).await };
+            drop(Glommio::spawn(probe));
+        }
+        (chosen.len() == count).then_some((chosen, slowest))
+    }
 }
 
 impl Group {
     /// This node's persisted vote. A leader's vote is for itself.
     pub fn current_vote(&self) -> Option<CurrentVote> {
-        let leader = self.voter_client.vote.get()?.leader_id;
-        Some(CurrentVote {
-            term: leader.term,
-            leader: leader.node_id,
-        })
+        self.voter_client.vote.get().map(CurrentVote::from)
     }
 
     /// Whether this node's last persisted vote is for the leader and term in `vote`.
@@ -193,32 +269,63 @@ impl Group {
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
             return None;
         }
-        // Read the vote before the index. A vote read afterwards could be for a newly elected leader, which the voters
-        // would confirm too.
-        let vote = self.voter_client.vote.get()?;
-        let leader = vote.leader_id;
-        if leader.node_id != *self.raft.node_id() {
-            return None;
-        }
-        // Safety does not depend on this lease check, but on the voters' responses.
-        let index = self.openraft_read_index(ReadPolicy::LeaseRead).await.ok()?;
-        let confirms = |requester: CurrentVote| {
-            (requester.term, requester.leader) == (leader.term, leader.node_id)
+        // Safety does not depend on `has_quorum`, nor on openraft's lease, but on the voters' responses.
+        let (vote, index) = match self.leader_commit_index().filter(|_| self.has_quorum()) {
+            Some(committed) => committed,
+            None => {
+                // Read the vote before the index. A vote read afterwards could be for a newly elected leader, which the
+                // voters would confirm too.
+                let vote = self.voter_client.vote.get();
+                let vote = vote.filter(|vote| vote.leader_id.node_id == self.node_id())?;
+                let index = self.openraft_read_index(ReadPolicy::LeaseRead).await;
+                (vote, index.ok()?)
+            }
         };
-        let requester = requester.filter(|(_, requester)| confirms(*requester));
+        let requester = requester.filter(|(_, requester)| *requester == CurrentVote::from(vote));
         let (others, missing) = self.other_voters(requester.map(|(id, _)| id))?;
         if missing == 0 {
             return Some(index);
         }
-        let (requests, round_trip) = self.voter_client.nearest_voters(others, missing)?;
-        let timeout = (round_trip * READ_INDEX_FALLBACK_ROUND_TRIPS)
-            .max(Duration::from_millis(READ_INDEX_FALLBACK_MS_MIN));
-        let timeout = timeout.min(self.lease() / 2);
-        let requests = requests
-            .iter()
-            .map(|id| self.voter_client.confirm(*id, vote, timeout));
-        let confirmed = join_all(requests).await.into_iter().all(|follows| follows);
-        confirmed.then_some(index)
+        let nearest = self.voter_client.nearest_voters(others, missing)?;
+        let confirmed = (self.voter_client).confirm_all(nearest, vote, self.lease() / 2);
+        confirmed.await.then_some(index)
+    }
+
+    /// On a follower or learner that is about to request a read index: asks as many voters for their vote as a quorum
+    /// needs besides this node and its leader. `None` if it needs none, or too few are known to respond. All members
+    /// must support cluster version 4.
+    pub fn query_voters(&self) -> Option<VoterQueries> {
+        let (vote, members) = (self.voter_client.vote.get()?, self.current_membership());
+        let is_known = |id: &u64| *id == self.node_id() || *id == vote.leader_id.node_id;
+        let quorum = members.voter_ids().count() / 2 + 1;
+        let missing = quorum.saturating_sub(members.voter_ids().filter(is_known).count());
+        if missing == 0 {
+            return None;
+        }
+        let others = Vec::from_iter(members.voter_ids().filter(|id| !is_known(id)));
+        let (client, timeout_max) = (self.voter_client.clone(), self.lease() / 2);
+        let nearest = client.nearest_confirming_voters(others, missing, (vote, timeout_max))?;
+        let voters = nearest.0.clone();
+        let task =
+            Glommio::spawn(async move { client.confirm_all(nearest, vote, timeout_max).await });
+        let confirmed = task
+            .map(|confirmed| confirmed.unwrap_or(false))
+            .boxed_local();
+        Some(VoterQueries { voters, confirmed })
+    }
+
+    /// An index that is a read index for `requester`, which has sent its vote, once `voters` have confirmed that vote.
+    /// `None` if they and this node would be no quorum.
+    pub fn unconfirmed_read_index(
+        &self,
+        (requester, requester_vote): (u64, CurrentVote),
+        voters: &[u64],
+    ) -> Option<u64> {
+        let (vote, index) = self.leader_commit_index()?;
+        let is_confirmable = requester_vote == CurrentVote::from(vote)
+            && self.has_quorum()
+            && self.is_quorum(|voter| voter == requester || voters.contains(&voter));
+        is_confirmable.then_some(index)
     }
 
     /// The recently responsive voters other than this node and `requester`, and how many more a quorum needs besides
@@ -260,6 +367,7 @@ mod tests {
                 VoterStats {
                     round_trip,
                     failed_at,
+                    ..VoterStats::default()
                 },
             );
         };

@@ -10,8 +10,9 @@
 //! follower's mistake never disturbs a leader.
 //!
 //! Invariant: for a lease period after it received an append that asks for a lease, a node neither campaigns nor votes
-//! early. Appends ask for a lease unless the leader has [waived](Group::set_waives_lease) it, and lease reads count no
-//! others. The safety of reads therefore does not depend on a suspicion being right.
+//! early. Appends ask for one unless the leader has [waived](Group::set_waives_lease) it, which a release without
+//! promises (`raft/lease.rs`) does only if it serves no lease reads. The safety of reads never depends on a suspicion
+//! being right.
 
 use std::cell::Cell;
 use std::io;
@@ -124,9 +125,6 @@ impl Group {
         let has_failed = detector.is_unreachable.get()
             || at.elapsed() >= self.vote_state.silence_timeout && !has_paused;
         let is_bound = self.vote_state.is_recent(detector.lease_granted_at.get());
-        #[cfg(feature = "sim")]
-        let is_bound =
-            is_bound && !crate::rt::sim::has_bug(crate::rt::sim::Bug::VoteEarlyDespiteLease);
         let (current, leader) = (self.leadership(), vote.leader_id);
         let is_current = (current.term, current.leader) == (leader.term, Some(leader.node_id));
         (has_failed && is_current && !is_bound).then_some(vote)

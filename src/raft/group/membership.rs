@@ -18,7 +18,6 @@ use openraft::{ChangeMembers, EntryPayload};
 use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{LEARNER_CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::net::resp::{self, Failure};
-use crate::raft::peers::SendWatermark;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Membership, Node, StoredMembership, TypeConfig};
 
@@ -332,11 +331,9 @@ impl Group {
     /// change. It needs no valid lease, only a recent quorum, because a deposed leader could not commit that change.
     ///
     /// # Errors
-    /// As [`lease_read_index`](Group::lease_read_index) and [`wait_applied`](Group::wait_applied).
+    /// As [`read_index`](Group::read_index) and [`wait_applied`](Group::wait_applied).
     pub async fn wait_committed_applied(&self) -> Result<(), Unavailable> {
-        let index = self
-            .read_index_if_acked_after(Some(SendWatermark::default()))
-            .await?;
+        let index = self.recent_commit_index().await?;
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
         self.wait_applied(index, Instant::now() + timeout).await
     }

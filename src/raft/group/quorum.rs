@@ -164,7 +164,7 @@ impl Group {
     }
 
     /// Whether this node votes normally and may become leader; see [`set_may_vote`](Group::set_may_vote). Also false
-    /// for one lease period after a restart.
+    /// while it abstains after a restart.
     pub fn is_voting(&self) -> bool {
         self.vote_state.is_voting()
     }

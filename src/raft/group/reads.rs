@@ -4,9 +4,7 @@
 //! knows that index, but must confirm that it is still the leader. There are four ways to confirm that, cheapest first:
 //!
 //! 1. The node is the group's only member.
-//! 2. The leader holds a lease, and the operator allows lease reads: a quorum recently promised not to elect another
-//!    leader. Not valid in a term in which this node started a leadership transfer, because that election ignores
-//!    leases.
+//! 2. The leader holds a read lease ([`read_lease`](super::read_lease)).
 //! 3. Enough voters report their vote ([`confirm_leader`](super::confirm_leader)).
 //! 4. openraft sends a heartbeat to all members. The acks are counted by this node's
 //!    [`AckTracker`](crate::raft::peers::AckTracker), not by openraft.
@@ -24,7 +22,7 @@ use openraft::metrics::RaftMetrics;
 use crate::base::error::Unavailable;
 use crate::raft::peers::SendWatermark;
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{self, TypeConfig};
+use crate::raft::types::{self, TypeConfig, Vote};
 
 use super::{CurrentVote, Group};
 
@@ -57,36 +55,26 @@ impl Group {
         }
     }
 
-    /// As [`read_index`](Group::read_index), but without contacting a quorum while the leader's lease is valid. A
-    /// leader that has started a leadership transfer does not use its lease for the rest of the term. One that
-    /// [waives](Group::set_waives_lease) its lease has none.
-    ///
-    /// This is safe only if no clock in the cluster drifts by more than
-    /// [`CLOCK_DRIFT_PERMILLE`](crate::base::limits::CLOCK_DRIFT_PERMILLE).
-    ///
-    /// # Errors
-    /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] immediately if the lease has expired.
-    pub async fn lease_read_index(&self) -> Result<u64, Unavailable> {
-        self.read_index_if_acked_after(self.vote_state.asks_for_lease_since.get())
-            .await
+    /// If this node leads and has committed an entry in its term: its vote, and an index that covers every entry that a
+    /// node of that term may have applied. Whether a later term has begun is for the caller to find out.
+    pub(super) fn leader_commit_index(&self) -> Option<(Vote, u64)> {
+        let (vote, exposed) = (self.voter_client.saved_vote()?, self.read_lease.exposed()?);
+        let leads = exposed.leader_id == vote.leader_id
+            && vote.leader_id.node_id == self.node_id()
+            && self.is_leader()
+            && !self.is_blocked_on_disk();
+        let applied_index = self.proposals.fast_path.applied_index().unwrap_or(0);
+        leads.then_some((vote, exposed.index.max(applied_index)))
     }
 
-    /// As [`lease_read_index`](Group::lease_read_index), but counts the acknowledgements of the appends after `mark`.
-    pub(super) async fn read_index_if_acked_after(
-        &self,
-        mark: Option<SendWatermark>,
-    ) -> Result<u64, Unavailable> {
-        #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaseNeverExpires)
-            && self.is_leader()
-            && !self.has_quorum()
-        {
-            return self.applied_index().ok_or(Unavailable::NoLeader);
-        }
+    /// This leader's commit index, if a quorum has responded lately. It is no read index, because a successor may have
+    /// been elected since.
+    pub(super) async fn recent_commit_index(&self) -> Result<u64, Unavailable> {
+        let state = &self.vote_state;
+        let is_recent = |voter| state.is_recent(state.acks.last_acked_send_time(voter));
         match self.single_node_read_index() {
             Some(index) => Ok(index),
-            None if self.started_transfer_this_term() => self.quorum_read_index(None).await,
-            None if !mark.is_some_and(|mark| self.holds_lease(mark)) => Err(Unavailable::NoLeader),
+            None if !self.is_quorum(is_recent) => Err(Unavailable::NoLeader),
             None => self.openraft_read_index(ReadPolicy::LeaseRead).await,
         }
     }
@@ -115,23 +103,10 @@ impl Group {
             .ok_or(timed_out)
     }
 
-    /// Whether a quorum has acknowledged appends that were sent after `mark`, and less than a lease period ago.
-    fn holds_lease(&self, mark: SendWatermark) -> bool {
-        let (state, acks) = (&self.vote_state, &self.vote_state.acks);
-        self.is_quorum(|voter| {
-            acks.has_acked_after(voter, mark)
-                && state.is_lease_valid(acks.last_acked_send_time(voter))
-        })
-    }
-
-    /// Sets whether this node does without lease reads. Its followers may then elect a successor as soon as it fails.
-    /// All members must support cluster version 3.
+    /// Sets whether this node's appends let its followers elect a successor as soon as it fails. All members must
+    /// support cluster version 3.
     pub fn set_waives_lease(&self, waives: bool) {
-        let since = &self.vote_state.asks_for_lease_since;
-        if waives == since.get().is_some() {
-            since.set((!waives).then(|| self.vote_state.acks.send_watermark()));
-            self.voter_client.set_waives_lease(waives);
-        }
+        self.voter_client.set_waives_lease(waives);
     }
 
     /// Confirms leadership with a quorum. openraft sends the heartbeats, but orders appends by a clock that can pause,
@@ -205,10 +180,6 @@ impl Group {
         let is_quorum =
             |voters: &BTreeSet<u64>| voters.iter().filter(counts).count() > voters.len() / 2;
         !configs.is_empty() && configs.iter().all(is_quorum)
-    }
-
-    fn started_transfer_this_term(&self) -> bool {
-        self.vote_state.last_transfer_term.get() == self.status().term
     }
 
     pub(super) async fn openraft_read_index(&self, policy: ReadPolicy) -> Result<u64, Unavailable> {

@@ -145,6 +145,8 @@ impl Group {
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> io::Result<TransferLeaderResponse<TypeConfig>> {
+        let leader = request.from_leader().leader_id;
+        self.read_lease.on_transfer_received(leader);
         self.reject_if_blocked_on_disk()?;
         if request.to_node_id() == self.raft.node_id() {
             self.check_may_vote(self.would_accept_leadership())?;

@@ -64,11 +64,13 @@ impl Group {
         let config = options.to_openraft_config(vote_state.is_voting() && !is_witness)?;
         let addresses = MemberAddresses::default();
         let voter_client = VoterClient::new(peers.clone(), addresses.clone(), store.saved_vote());
+        let read_lease = store.lease();
         let network = ClientFactory {
             peers,
             addresses: addresses.clone(),
             acks: vote_state.acks.clone(),
             in_sync: vote_state.in_sync.clone(),
+            lease: read_lease.clone(),
             heartbeat_timeout: options.lease(),
         };
         let (log, pending_io) = (Rc::downgrade(&log), store.pending_io());
@@ -84,6 +86,7 @@ impl Group {
             proposals,
             log,
             pending_io,
+            read_lease,
             is_stopping: Rc::new(Cell::new(false)),
             vote_state,
             voter_client,
@@ -95,8 +98,7 @@ impl Group {
     }
 
     /// Starts an election immediately if this node is the only voter. Otherwise a restarted node neither votes nor
-    /// campaigns for one lease period, since a leader may still rely on a lease that this node granted before its
-    /// restart.
+    /// campaigns for a while, since a leader may still rely on a promise that this node gave before its restart.
     async fn elect_if_sole_voter(&self) {
         let id = *self.raft.node_id();
         let is_sole_voter = self.raft.core().with_raft_state(move |state| {

@@ -24,9 +24,6 @@ use super::{Group, Member};
 /// How many lease periods to wait for a new leader. Allows for an election if the successor dies.
 const NEW_LEADER_TIMEOUT_LEASES: u32 = 6;
 
-/// How many lease periods to wait for a successor that accepts. A restarted node declines for one period.
-const SUCCESSOR_TIMEOUT_LEASES: u32 = 2;
-
 impl Group {
     /// Transfers leadership to the voter `to`, or else to the most up-to-date one, and returns the new leader.
     /// Meanwhile proposals are rejected as if there were no leader. That takes a few round trips if the successor is up
@@ -79,7 +76,6 @@ impl Group {
             return Err(MembershipChangeError::Timeout(reason));
         }
         let term = self.status().term;
-        self.vote_state.last_transfer_term.set(term);
         let triggered = self.raft.core().trigger().transfer_leader(to).await;
         triggered.map_err(|fatal| self.map_fatal(&fatal))?;
         let local_id = *self.raft.node_id();
@@ -120,7 +116,8 @@ impl Group {
             _ => {}
         }
         voters.retain(|voter| !is_witness(voter));
-        let deadline = Instant::now() + SUCCESSOR_TIMEOUT_LEASES * self.lease();
+        // A restarted node declines while it abstains.
+        let deadline = Instant::now() + self.vote_state.abstention + self.lease();
         let is_eligible = |voter: &u64| *voter != local_id && to.is_none_or(|to| to == *voter);
         let candidates: Vec<u64> = voters.into_iter().filter(is_eligible).collect();
         loop {

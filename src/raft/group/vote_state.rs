@@ -1,19 +1,20 @@
 //! The state that a Raft member keeps in addition to openraft's: mainly its voting restrictions and leases, and also
 //! its progress in membership changes, leadership transfers, group splits and log purging.
 //!
-//! Leases are measured in real time, and shortened by twice the allowed clock drift. openraft's timers instead use the
-//! event loop's clock ([`CoreInstant`](crate::rt::CoreInstant)), which stops while the event loop is stalled.
+//! Times here are real time. openraft's timers instead use the event loop's clock
+//! ([`CoreInstant`](crate::rt::CoreInstant)), which stops while the event loop is stalled.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::base::limits::{CLOCK_DRIFT_PERMILLE, MISSED_HEARTBEATS_MIN};
-use crate::raft::peers::{AckTracker, InSyncVoters, SendWatermark};
+use crate::base::limits::{LEASE_PROMISE_MS_MAX, MISSED_HEARTBEATS_MIN};
+use crate::raft::peers::{AckTracker, InSyncVoters};
 use crate::raft::types::{LogId, Vote};
 
 use super::GroupOptions;
 use super::failure_detector::FailureDetector;
+use super::read_lease::LeaseRenewal;
 use super::retention::Retention;
 use super::split::SplitState;
 
@@ -22,10 +23,9 @@ pub(super) struct VoteState {
     /// How long a follower refuses to vote for another node, by its own clock. Also how long a member counts as
     /// reachable after its last message.
     pub lease: Duration,
-    /// The part of `lease` that a leader may rely on, allowing for its clock running slow and the follower's fast.
-    safe_lease: Duration,
-    /// The mark after which this node's appends ask for a lease; `None` while it waives the lease.
-    pub asks_for_lease_since: Cell<Option<SendWatermark>>,
+    /// How long a restarted node abstains.
+    pub abstention: Duration,
+    pub lease_renewal: LeaseRenewal,
     /// The shortest election timeout. Also how long a leadership transfer waits for the successor to catch up.
     pub election_timeout_min: Duration,
     /// How long a leader must be silent before a follower suspects it: the lease, unless the heartbeats are so far apart
@@ -42,8 +42,8 @@ pub(super) struct VoteState {
     /// While `may_vote` is false, the log id that a candidate must have reached to get this node's vote, in addition to
     /// openraft's checks.
     pub vote_floor: Cell<Option<LogId>>,
-    /// This node neither votes nor campaigns before this time, because a leader may still rely on a lease that it
-    /// granted before its restart.
+    /// This node neither votes nor campaigns before this time, because a leader may still rely on a promise that it
+    /// gave before its restart.
     pub abstain_until: Cell<Option<Instant>>,
     /// When this node last accepted a request from a leader.
     pub last_leader_contact: Cell<Option<Instant>>,
@@ -66,18 +66,21 @@ pub(super) struct VoteState {
     pub acks: AckTracker,
     /// The voters that are keeping up with this member's log while it is the leader.
     pub in_sync: InSyncVoters,
-    /// The last term in which this member started a leadership transfer. The successor may be elected whenever the
-    /// request reaches it, regardless of the lease.
-    pub last_transfer_term: Cell<u64>,
 }
 
 impl VoteState {
     pub fn new(options: &GroupOptions, abstain: bool, term_at_start: u64) -> Rc<Self> {
         let (lease, acks) = (options.lease(), AckTracker::default());
+        let abstention = lease.max(Duration::from_millis(LEASE_PROMISE_MS_MAX));
+        #[cfg(feature = "sim")]
+        let abstention = match crate::rt::sim::has_bug(crate::rt::sim::Bug::RestartForgetsPromise) {
+            true => lease,
+            false => abstention,
+        };
         Rc::new(VoteState {
             lease,
-            safe_lease: lease - 2 * lease * CLOCK_DRIFT_PERMILLE / 1000,
-            asks_for_lease_since: Cell::new(Some(acks.send_watermark())),
+            abstention,
+            lease_renewal: LeaseRenewal::default(),
             election_timeout_min: Duration::from_millis(options.election_ms_min),
             silence_timeout: lease.max(Duration::from_millis(
                 MISSED_HEARTBEATS_MIN * options.heartbeat_ms,
@@ -87,7 +90,7 @@ impl VoteState {
             is_witness: options.is_witness,
             may_vote: Cell::new(options.may_vote),
             vote_floor: Cell::new(None),
-            abstain_until: Cell::new(abstain.then(|| Instant::now() + lease)),
+            abstain_until: Cell::new(abstain.then(|| Instant::now() + abstention)),
             last_leader_contact: Cell::new(None),
             leader_hint: Cell::new(None),
             retention: Retention::default(),
@@ -99,7 +102,6 @@ impl VoteState {
             declines_leadership: Cell::new(false),
             acks,
             in_sync: InSyncVoters::new(Duration::from_millis(options.heartbeat_ms), lease),
-            last_transfer_term: Cell::new(0),
         })
     }
 
@@ -125,11 +127,6 @@ impl VoteState {
         last_contact.is_some_and(|at| at.elapsed() < self.lease)
     }
 
-    /// Whether a follower that acknowledged a request sent at `sent` still refuses to vote for another node.
-    pub fn is_lease_valid(&self, sent: Option<Instant>) -> bool {
-        sent.is_some_and(|at| at.elapsed() < self.safe_lease)
-    }
-
     /// Takes the membership change lock, if it is free.
     pub fn try_lock_membership_change(self: &Rc<Self>) -> Option<MembershipChangeGuard> {
         if self.is_changing_membership.replace(true) {
@@ -150,26 +147,5 @@ impl Drop for MembershipChangeGuard {
     fn drop(&mut self) {
         self.0.is_changing_membership.set(false);
         self.0.is_transferring.set(false);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn leader_lease_is_shortened_by_clock_drift() {
-        let options = GroupOptions {
-            election_ms_max: 100_000,
-            ..GroupOptions::member(1, Vec::new())
-        };
-        let vote_state = VoteState::new(&options, false, 0);
-        let drift = vote_state.lease * CLOCK_DRIFT_PERMILLE / 1000;
-        let ago = |time: Duration| Instant::now().checked_sub(time);
-        assert!(vote_state.is_lease_valid(ago(vote_state.lease / 2)));
-        // At this age the lease may have expired on the follower, if both clocks drift by the maximum.
-        let nearly = ago(vote_state.lease - 2 * drift);
-        assert!(vote_state.is_recent(nearly) && !vote_state.is_lease_valid(nearly));
-        assert!(!vote_state.is_lease_valid(None));
     }
 }

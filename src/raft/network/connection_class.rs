@@ -11,7 +11,7 @@ use crate::base::limits::{
 /// The kind of traffic that a connection to a peer carries. Responses return on the same connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum ConnectionClass {
-    /// Votes, pre-votes, heartbeats, ReadIndex confirmations and leadership transfers.
+    /// Votes, pre-votes, heartbeats, ReadIndex confirmations, lease promises and leadership transfers.
     Votes,
     /// Log replication (AppendEntries).
     Entries,
@@ -43,15 +43,17 @@ pub(super) enum RequestKind {
     CheckpointChunk = 8,
     /// Completes a checkpoint transfer.
     InstallCheckpoint = 9,
-    /// Asks whether the receiver still accepts the sender as leader, for ReadIndex.
+    /// Asks whether the receiver still follows a leader, for ReadIndex. Below cluster version 4, only that leader asks.
     ConfirmLeader = 10,
-    /// An append or heartbeat of a leader that serves no lease reads. Sent from cluster version 3 on.
+    /// An append or heartbeat that lets the receiver vote at any time. Sent from cluster version 3 on.
     AppendWithoutLease = 11,
     HeartbeatWithoutLease = 12,
-    /// The response echoes the payload. Sent from cluster version 4 on, like the next.
+    /// The response echoes the payload. Sent from cluster version 4 on, like the next two.
     Probe = 13,
     /// Asks the receiver to connect to the node whose address is the payload.
     OpenTunnel = 14,
+    /// Asks the receiver to hold its next vote, for the sender's read lease.
+    RequestPromise = 15,
     /// Asks whether the receiver would accept a leadership transfer.
     WouldAcceptLeadership = 30,
 }
@@ -97,6 +99,7 @@ impl ConnectionClass {
         let kinds: &[RequestKind] = match self {
             ConnectionClass::Votes => &[
                 RequestKind::ConfirmLeader,
+                RequestKind::RequestPromise,
                 RequestKind::WouldAcceptLeadership,
                 RequestKind::Heartbeat,
                 RequestKind::HeartbeatWithoutLease,

@@ -322,8 +322,12 @@ impl PeerSession {
             RequestKind::OpenTunnel => return Err(FrameError::UnexpectedKind(kind as u8)),
             RequestKind::ConfirmLeader => {
                 let vote = wire::decode_leader_query(&payload).map_err(malformed)?;
-                self.check_sender(vote)?;
                 bool_response(handlers.group.follows_leader(vote))
+            }
+            RequestKind::RequestPromise => {
+                let (vote, duration) = wire::decode_promise_request(&payload).map_err(malformed)?;
+                self.check_sender(vote)?;
+                bool_response(handlers.group.handle_promise_request(vote, duration))
             }
             RequestKind::WouldAcceptLeadership => {
                 bool_response(handlers.group.would_accept_leadership())

@@ -53,6 +53,8 @@ peer_calls! {
     // node/cluster/read_index.rs
     /// Asks the leader for a read index.
     ReadIndex = 2,
+    /// As `ReadIndex`, with the voters that the caller asks to confirm the leader.
+    ReadIndexWithVoters = 33,
 
     // node/cluster/digests/
     /// Fetches the checksums of a node's keys and values, which are compared to detect replicas that have diverged.
@@ -219,6 +221,7 @@ mod tests {
             (30, PeerCall::CompareDigests),
             (31, PeerCall::KeyDigests),
             (32, PeerCall::DiffKeys),
+            (33, PeerCall::ReadIndexWithVoters),
             (42, PeerCall::BootstrapPromise),
             (43, PeerCall::InitialSettings),
             (44, PeerCall::ClusterUsers),

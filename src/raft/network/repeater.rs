@@ -13,7 +13,7 @@
 //! Invariants
 //! - The thread repeats the leader's last vote without any log information, like a duplicated heartbeat. Such a
 //!   heartbeat only resets the follower's election timer.
-//! - Leases, reads and quorum checks do not count the responses to these heartbeats (`peers::acks`). A response with a
+//! - Reads and quorum checks do not count the responses to these heartbeats (`peers::acks`). A response with a
 //!   higher vote stops the heartbeats.
 //! - Only members get them, and a node of another group rejects them. Like the core's own heartbeats, they are withheld
 //!   from a follower whose link for entries has a fault.

@@ -118,6 +118,16 @@ impl RaftTransport for Transport {
         )
     }
 
+    fn request_promise(&self, to: &Peer, vote: Vote, duration: Duration) -> RpcFuture<bool> {
+        self.send_rpc(
+            to,
+            ConnectionClass::Votes,
+            RequestKind::RequestPromise,
+            |out| wire::put_promise_request(out, &vote, duration),
+            wire::decode_bool,
+        )
+    }
+
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
         self.send_rpc(
             to,

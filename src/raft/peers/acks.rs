@@ -1,8 +1,7 @@
 //! Tracks the newest append (AppendEntries request) that each node has acknowledged, and when it was sent.
 //!
-//! Leases and ReadIndex rounds rely on this tracker, because openraft's clock pauses while the event loop is stalled,
-//! and openraft does not know which appends ask for a lease. A ReadIndex round compares the appends' sequence numbers
-//! instead of their send times, since two appends may be sent at the same instant.
+//! ReadIndex rounds rely on this tracker, because openraft's clock pauses while the event loop is stalled. A round
+//! compares the appends' sequence numbers instead of their send times, since two appends may be sent at the same instant.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +13,7 @@ use openraft_rt::{Watch as _, WatchReceiver, WatchSender};
 use crate::raft::runtime::watch::{Receiver, Sender, Watch};
 
 /// Records the last append that each node accepted. The leader can conclude that the node had not voted in a later term
-/// when that append was sent, and that it votes for no other candidate for one lease period from that time.
+/// when that append was sent.
 #[derive(Clone)]
 pub(in crate::raft) struct AckTracker(Rc<AckState>);
 
@@ -34,8 +33,8 @@ pub(super) struct SentAppend {
     sent_at: Instant,
 }
 
-/// A point in the sequence of sent appends; see [`AckTracker::send_watermark`]. The default precedes them all.
-#[derive(Clone, Copy, Default)]
+/// A point in the sequence of sent appends; see [`AckTracker::send_watermark`].
+#[derive(Clone, Copy)]
 pub(in crate::raft) struct SendWatermark(u64);
 
 impl Default for AckTracker {

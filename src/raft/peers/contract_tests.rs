@@ -56,6 +56,7 @@ async fn mock_peer_and_client() -> (Rc<ManuallyAnsweredPeer>, Client) {
         addresses: MemberAddresses::default(),
         acks: AckTracker::default(),
         in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
+        lease: Rc::default(),
         heartbeat_timeout: Duration::from_secs(1),
     };
     network.in_sync.set_members(std::iter::empty());

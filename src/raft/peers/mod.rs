@@ -33,6 +33,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 
 use super::applier::CheckpointChunks;
+use super::lease::Lease;
 use super::types::{AppendResponse, LeaderId, Membership, Node, TypeConfig, Vote};
 use pipeline::Pipeline;
 
@@ -72,6 +73,11 @@ pub(super) trait RaftTransport {
         to.no_transport_error()
     }
 
+    /// As [`confirm_leader`](Self::confirm_leader), and asks the node to hold its next vote for `duration`.
+    fn request_promise(&self, to: &Peer, _vote: Vote, _duration: Duration) -> RpcFuture<bool> {
+        to.no_transport_error()
+    }
+
     /// Queries whether a node would accept a leadership transfer.
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {
         to.no_transport_error()
@@ -101,7 +107,7 @@ pub(super) trait RaftTransport {
         true
     }
 
-    /// Sets whether appends and heartbeats tell the followers that the leader does without a lease.
+    /// Sets whether appends and heartbeats tell the followers that they need not refuse to vote for a lease period.
     fn set_waives_lease(&self, _waives: bool) {}
 
     fn vote(
@@ -167,6 +173,7 @@ pub(super) struct ClientFactory {
     pub addresses: MemberAddresses,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
+    pub lease: Rc<Lease>,
     /// Replaces openraft's timeout, the heartbeat interval, which a round trip may exceed.
     pub heartbeat_timeout: Duration,
 }
@@ -180,6 +187,7 @@ impl RaftNetworkFactory<TypeConfig> for ClientFactory {
                 peers: self.peers.clone(),
                 acks: self.acks.clone(),
                 in_sync: self.in_sync.clone(),
+                lease: self.lease.clone(),
                 is_witness: node.is_witness,
             },
             addresses: self.addresses.clone(),
@@ -201,6 +209,7 @@ pub(super) struct PeerContext {
     pub peers: Rc<dyn RaftTransport>,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
+    pub lease: Rc<Lease>,
     /// Whether the peer is a witness, which gets entries and checkpoints without their data.
     pub is_witness: bool,
 }
@@ -248,6 +257,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
+        self.context.lease.expose(request.leader_commit);
         let response = self.context.peers.append(&self.peer(), request).await;
         pipeline::to_append_result(self.on_response(response)?, previous, last.or(previous))
     }
@@ -314,6 +324,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let leader = request.from_leader().leader_id;
+        self.context.lease.on_transfer_sent(leader);
         let response = self
             .context
             .peers

@@ -229,6 +229,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         // This request carries the current commit index too.
         self.delayed_commit_notice = None;
+        self.peer_context.lease.expose(request.leader_commit);
         let sent = self.peer_context.acks.record_send();
         let vote = request.vote;
         let prev_log_id = request.prev_log_id;

@@ -85,6 +85,7 @@ fn setup() -> (
         peers: peers.clone(),
         acks: AckTracker::default(),
         in_sync: InSyncVoters::new(Duration::from_millis(50), Duration::from_secs(1)),
+        lease: Rc::default(),
         is_witness: false,
     };
     context.in_sync.set_members(std::iter::empty());

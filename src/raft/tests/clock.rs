@@ -62,9 +62,14 @@ pub async fn ignore_stalls(test: impl Future<Output = ()>) {
 }
 
 /// Replaces clock_gettime(2) in the unit tests' binary. Outside [`ignore_stalls`], it returns the real time.
+/// Inside, the boot clock equals the monotonic one.
 #[unsafe(no_mangle)]
 extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
-    // SAFETY: the caller's arguments are passed on unchanged.
+    let clock = match (clock, LAST_READING.get()) {
+        (libc::CLOCK_BOOTTIME, Some(_)) => libc::CLOCK_MONOTONIC,
+        _ => clock,
+    };
+    // SAFETY: the caller's pointer is passed on unchanged.
     let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as libc::c_int };
     if let (0, libc::CLOCK_MONOTONIC, Some(last)) = (result, clock, LAST_READING.get()) {
         // SAFETY: the kernel has just written a `timespec` there.

@@ -50,6 +50,8 @@ pub struct Lan {
     rng_state: Cell<u64>,
     /// The message kind and node id passed to [`Lan::isolate_on_next_message`].
     pending_isolation: Cell<Option<(&'static str, u64)>>,
+    /// The message kind passed to [`Lan::drop_messages`].
+    dropped_kind: Cell<Option<&'static str>>,
 }
 
 impl Lan {
@@ -128,6 +130,11 @@ impl Lan {
         self.pending_isolation.set(Some((kind, id)));
     }
 
+    /// Drops all messages of `kind` from now on.
+    pub fn drop_messages(&self, kind: &'static str) {
+        self.dropped_kind.set(Some(kind));
+    }
+
     /// Heals all links of `id`.
     pub fn heal(&self, id: u64) {
         self.link_faults
@@ -193,7 +200,8 @@ impl Lan {
             let _ = before.await;
         }
         drop(ended);
-        if self.faults_of_link(from, to).is_cut || self.sample_message_loss(link.loss_percent) {
+        let is_cut = self.faults_of_link(from, to).is_cut || self.dropped_kind.get() == Some(kind);
+        if is_cut || self.sample_message_loss(link.loss_percent) {
             Glommio::sleep(Duration::from_millis(10)).await;
             return Err(io::ErrorKind::HostUnreachable.into());
         }
@@ -273,6 +281,17 @@ impl RaftTransport for LanEndpoint {
         self.send_rpc("confirm-leader", to, move |node| async move {
             Ok::<_, io::Error>(node.follows_leader(vote))
         })
+    }
+
+    fn request_promise(&self, to: &Peer, vote: Vote, duration: Duration) -> RpcFuture<bool> {
+        self.send_rpc("promise", to, move |node| async move {
+            Ok::<_, io::Error>(node.handle_promise_request(vote, duration))
+        })
+    }
+
+    fn refuses_connection(&self, to: &Peer) -> futures::future::LocalBoxFuture<'static, bool> {
+        let is_cut = self.lan.faults_of_link(self.id, to.id).is_cut;
+        Box::pin(async move { is_cut })
     }
 
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {

@@ -16,6 +16,7 @@ mod memory;
 mod nemesis;
 mod nodes;
 mod partitions;
+mod read_lease;
 mod read_rounds;
 mod retention;
 mod single;

@@ -102,16 +102,9 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         wait_until(|| old.group.progress()?.into_iter().find(is_renewed)).await;
 
         cluster.lan.isolate(old.id);
-        // A lease read may still succeed while no other node can be leader.
-        let leased = old.group.lease_read_index().await;
-        assert!(leased.ok() == old.group.applied_index() || started.elapsed() > LEASE / 2);
         assert_eq!(old.group.read_index().await, Err(Unavailable::NoLeader));
         wait_until(|| (!old.group.has_quorum()).then_some(())).await;
         assert!(started.elapsed() >= LEASE);
-        assert_eq!(
-            old.group.lease_read_index().await,
-            Err(Unavailable::NoLeader)
-        );
         let new = cluster.wait_for_leader(|id| id != old.id).await;
         wait_until(|| new.group.has_quorum().then_some(())).await;
         let states = old.group.state().members;
@@ -126,31 +119,6 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         wait_until(|| check_recent_leader_contact(&old.group)).await;
         assert!(!old.group.is_leader());
         cluster.stop().await;
-    });
-}
-
-#[test]
-fn a_lease_expires_before_another_leader_is_elected() {
-    clock::run(async {
-        for _ in 0..5 {
-            let cluster = Cluster::start().await;
-            let old = cluster.wait_for_leader(|_| true).await;
-            propose(old, 0..3).await;
-            cluster.lan.isolate(old.id);
-            loop {
-                let elected = cluster
-                    .others(old.id)
-                    .iter()
-                    .any(|node| node.group.is_leader());
-                let lease = old.group.lease_read_index().await;
-                if elected {
-                    assert_eq!(lease, Err(Unavailable::NoLeader));
-                    break;
-                }
-                Glommio::sleep(Duration::from_micros(200)).await;
-            }
-            cluster.stop().await;
-        }
     });
 }
 

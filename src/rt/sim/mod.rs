@@ -98,8 +98,18 @@ pub enum Bug {
     CheckpointAheadOfLog,
     /// A witness (a voter that stores no data) is sent entries that no data node has synced.
     WitnessAheadOfDataNodes,
-    /// A follower that cannot reach its leader votes for another node while the leader's lease is valid.
-    VoteEarlyDespiteLease,
+    /// A voter completes a vote although it has promised its leader to hold it.
+    VoteDespitePromise,
+    /// A restarted voter abstains only for its own election timeout, although it may have given a longer promise.
+    RestartForgetsPromise,
+    /// A leader keeps its read lease when it starts a leadership transfer.
+    LeaseOutlivesTransfer,
+    /// A leader relies on the whole of a promise, with no margin for clock drift.
+    LeaseWithoutMargin,
+    /// A leased read runs on a shard that has not been sent an entry which a follower has applied.
+    LeaseIgnoresExposedIndex,
+    /// A follower uses a read index although the voters that it was to ask have not confirmed the leader.
+    SkipVoterConfirmation,
     /// A follower sends a batch in doubt again without waiting for its fence.
     ResendWithoutFence,
     /// A node still serves the calls that arrive on a connection that a fence has replaced.
@@ -144,6 +154,8 @@ pub enum Bug {
     ProxyReadPastWrite,
     /// A read stays queued when a later write of its connection leaves the queue with an unknown outcome.
     KeepReadBeforeUncertainWrite,
+    /// A read overtakes the queued requests of its own connection.
+    ReadOvertakesOwnWrite,
 }
 
 /// All state of one simulation.
@@ -159,6 +171,8 @@ struct World {
     next_process_id: Cell<u64>,
     /// Offset of each machine's wall clock, in ns.
     clock_offsets: RefCell<BTreeMap<u64, i64>>,
+    /// By how many thousandths each machine's boot clock, which times read leases, runs fast.
+    boot_clock_drifts: RefCell<BTreeMap<u64, i64>>,
     poll_count: Cell<u64>,
     injected_bug: Cell<Option<Bug>>,
     net: net::Net,
@@ -215,6 +229,7 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
         current_process: Cell::default(),
         next_process_id: Cell::new(1),
         clock_offsets: RefCell::default(),
+        boot_clock_drifts: RefCell::default(),
         poll_count: Cell::new(0),
         injected_bug: Cell::new(None),
         net: net::Net::default(),
@@ -391,6 +406,21 @@ pub fn wall_clock_ns() -> Option<u64> {
 pub fn set_clock_offset(machine: u64, offset_ms: i64) {
     let mut clocks = world().clock_offsets.borrow_mut();
     clocks.insert(machine, offset_ms * 1_000_000);
+}
+
+/// The boot clock of the running task's machine. `None` outside a simulation.
+pub fn boot_clock_ns() -> Option<u64> {
+    let (now_ns, world) = (now_ns()?, try_world()?);
+    let drifts = world.boot_clock_drifts.borrow();
+    let permille = drifts.get(&world.current_process.get().machine);
+    Some(now_ns.saturating_add_signed(now_ns as i64 * permille.unwrap_or(&0) / 1000))
+}
+
+/// Makes a machine's boot clock run fast by `permille`, or slow if that is negative. The clock jumps, so call it before
+/// the machine gives or holds a promise.
+pub fn set_boot_clock_drift(machine: u64, permille: i64) {
+    let mut drifts = world().boot_clock_drifts.borrow_mut();
+    drifts.insert(machine, permille);
 }
 
 /// The number of task polls so far.

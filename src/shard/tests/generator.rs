@@ -19,7 +19,7 @@ use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutat
 use crate::data::keyspace::{DigestRequest, ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
-use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, Shard};
+use crate::shard::{BatchOrigin, Caller, CallerPath, DeliveredBatch, Delivery, Shard};
 
 use super::{
     ATOMIC_KEY_COUNT, ATOMIC_KEYS_DB, NOW_MS, Replies, ReplyCheck, SEQUENCE_DB, Scenario, TestHost,
@@ -431,7 +431,7 @@ impl Generator {
             seq: 0,
             core: 0,
             is_read,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             protocol: match self.rng.below(2) {
                 0 => Protocol::Resp2,
                 _ => Protocol::Resp3,

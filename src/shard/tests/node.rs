@@ -11,8 +11,8 @@ use crate::data::value::Digest;
 use crate::net::resp::Protocol;
 use crate::shard::router::Fences;
 use crate::shard::{
-    Caller, Delivery, PlanOptions, Recipients, Router, RouterLinks, Shard, ShardMessage,
-    SnapshotStep,
+    Caller, CallerPath, Delivery, PlanOptions, Recipients, Router, RouterLinks, Shard,
+    ShardMessage, SnapshotStep,
 };
 
 use super::{
@@ -281,7 +281,7 @@ impl Node {
             seq: 0,
             core: 0,
             is_read: true,
-            is_ordered: false,
+            path: CallerPath::Direct,
             protocol: Protocol::Resp2,
         };
         let shard = shard_of(slot, self.shards.len());

@@ -11,8 +11,8 @@ use crate::data::keyspace::ScanOrderRange;
 use crate::data::value::{Digest, ValueRef};
 use crate::net::resp::{Args, Protocol, Reply};
 use crate::shard::{
-    BatchOrigin, Caller, DeliveredBatch, Delivery, Host, Shard, ShardMessage, UnblockReason,
-    WaiterId,
+    BatchOrigin, Caller, CallerPath, DeliveredBatch, Delivery, Host, Shard, ShardMessage,
+    UnblockReason, WaiterId,
 };
 
 use super::generator::{slot_for_log_header, words};
@@ -184,7 +184,7 @@ impl Node {
             seq: 0,
             core: core as u8,
             is_read,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             protocol: Protocol::Resp2,
         });
         self.requests.insert(number, words);

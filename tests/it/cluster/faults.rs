@@ -279,6 +279,25 @@ fn histories_are_valid_under_process_kills_and_pauses() {
 }
 
 #[test]
+fn histories_with_a_read_lease_are_valid_on_several_shards() {
+    let args = [&SMALL_LOG_ARGS[..], &["--read-lease", "yes"]].concat();
+    let Some(cluster) = Cluster::with_network(3, &args) else {
+        return;
+    };
+    let faults = [
+        Fault::PauseLeader,
+        Fault::TransferLeadership,
+        Fault::IsolateLeader,
+        Fault::KillLeader,
+    ];
+    run_with_faults("lease", cluster.with_cores(&[4, 2, 3]), None, |nemesis| {
+        for fault in faults {
+            nemesis.run_fault(fault, Duration::from_millis(1500));
+        }
+    });
+}
+
+#[test]
 fn histories_are_valid_under_network_faults() {
     let Some(cluster) = Cluster::with_network(3, &SMALL_LOG_ARGS) else {
         return;

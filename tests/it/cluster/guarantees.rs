@@ -1,5 +1,5 @@
 //! Replication guarantees on three nodes: digests (checksums by which the replicas compare their data), key expiry,
-//! read leases, durability level `all`, WAIT and WAITAOF.
+//! durability level `all`, WAIT and WAITAOF.
 
 use std::time::{Duration, Instant};
 
@@ -135,51 +135,6 @@ fn only_the_leader_proposes_the_deletion_of_expired_keys() {
     // require only three consecutive rounds in which the followers forward nothing.
     let rounds: Vec<bool> = (0..10).map(is_clean).collect();
     assert!(rounds.windows(3).any(|run| run == [true; 3]), "{rounds:?}");
-}
-
-/// An isolated leader serves reads while its lease lasts, and no longer.
-#[test]
-fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
-    let times = [
-        "--cluster-heartbeat-ms",
-        "100",
-        "--cluster-election-ms",
-        "2000",
-    ];
-    let args = [&times[..], &["--read-lease", "yes"]].concat();
-    let mut cluster = Cluster::start_three_nodes(&args);
-    let (leader, mut followers) = leader_and_followers(&cluster);
-    let (heartbeat, lease) = (Duration::from_millis(100), Duration::from_secs(3));
-    let mut connection = cluster.connect(leader);
-    assert_eq!(connection.run("SET key 1"), ok());
-    let value = bulk("1");
-    eventually("a read while the lease lasts", || {
-        let started = Instant::now();
-        followers.iter().for_each(|node| cluster.pause(*node));
-        let read = connection.run("GET key");
-        // The lease began at a heartbeat that was sent before `started`.
-        let in_time = started.elapsed() < lease - 2 * heartbeat;
-        assert!(!in_time || read == value, "a lease read failed: {read:?}");
-        if !in_time {
-            // The machine stalled: another node may be elected now.
-            followers.iter().for_each(|node| cluster.resume(*node));
-            let (leader, others) = leader_and_followers(&cluster);
-            (connection, followers) = (cluster.connect(leader), others);
-            eventually("the new leader to serve reads", || {
-                connection.run("GET key") == value
-            });
-        }
-        in_time
-    });
-    std::thread::sleep(lease + Duration::from_millis(500));
-    let refused = connection.run("GET key");
-    assert!(refused.is_error("CLUSTERDOWN"), "{refused:?}");
-    followers.iter().for_each(|node| cluster.resume(*node));
-    eventually("reads to succeed again", || {
-        connection.run("GET key") == value
-    });
-    assert_eq!(connection.run("CONFIG SET read-lease no"), ok());
-    assert_eq!(connection.run("GET key"), value);
 }
 
 fn await_writes_succeed(connections: &mut [Connection]) {

@@ -4,6 +4,7 @@
 //! - `roles`: a member keeps the role, voter or learner, that the operator gave it.
 //! - `unauthenticated`: which peers are rejected, and what both sides log.
 //! - `commands`: every node accepts every command.
+//! - `reads`: linearizable reads under a lease, and with five voters.
 //! - `blocking`: blocking commands on any node.
 //! - `pubsub`: a message published on one node is delivered on all.
 //! - `script_pubsub`, `pubsub_gaps`: publishing from scripts; no subscriber silently misses a message.
@@ -70,6 +71,7 @@ mod pops;
 mod pubsub;
 mod pubsub_gaps;
 mod queues;
+mod reads;
 mod reboots;
 mod recover;
 pub mod registers;

@@ -45,7 +45,10 @@ fn a_key_that_was_read_as_expired_is_not_renewed() {
     });
     let mut owner = cluster.connect(cluster.leader());
     let mut readers = [cluster.leader(), cluster.follower()].map(|node| cluster.connect(node));
-    for round in 0..12 {
+    for round in 0..20 {
+        if round == 12 {
+            assert_eq!(owner.run("CONFIG SET read-lease yes"), ok());
+        }
         let (key, expiry_ms) = (format!("lock:{round}"), now_ms() + 300);
         assert_eq!(owner.run(&format!("SET {key} mine PXAT {expiry_ms}")), ok());
         sleep(Duration::from_millis(

@@ -3,6 +3,7 @@
 
 mod links;
 mod pops;
+mod reads;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -53,8 +54,12 @@ enum Scenario {
     CheckpointsHideCalls,
     /// The leader and one of its two followers are killed.
     QuorumLost,
-    /// The followers cannot connect to their leader, which keeps serving reads from its lease.
-    FalseAlarm,
+    /// See the module `reads`.
+    Reads {
+        test: reads::Test,
+        voters: u64,
+        has_lease: bool,
+    },
     /// A client's node is killed after its write has committed, and the client retries with `ONCE` on another node.
     RetryElsewhere,
     /// Pops commit after their clients were answered, because the followers' disks stall.
@@ -114,11 +119,17 @@ impl Scenario {
         setup.groups = groups;
         setup.nodes = match self {
             Scenario::KillWhileProxying => 5,
+            Scenario::Reads { voters, .. } => voters * groups,
             _ => 3 * groups,
         };
         setup.cores = [Cores::One, Cores::Mixed][seed as usize % 2];
-        // Odd seeds turn lease reads on at runtime.
-        setup.uses_lease_reads = matches!(self, Scenario::FalseAlarm) && seed.is_multiple_of(2);
+        setup.uses_lease_reads = matches!(
+            self,
+            Scenario::Reads {
+                has_lease: true,
+                ..
+            }
+        );
         setup.has_witness = matches!(self, Scenario::LeaderLinksWithWitness);
         setup.checks_acks_against_disks = bug.is_none();
         on_new_thread(seed, move || {
@@ -233,7 +244,9 @@ impl Scenario {
             Scenario::ShortInterruption => links::interrupt_subscriber(stage).await?,
             Scenario::IsolatedPublisher => links::isolate_publisher(stage).await?,
             Scenario::Distance => links::slow_down(stage).await?,
-            Scenario::FalseAlarm => read_from_abandoned_leader(stage).await?,
+            Scenario::Reads {
+                test, has_lease, ..
+            } => test.run(stage, has_lease).await?,
         }
         sleep_random_ms(900, 1000).await;
         Ok(())
@@ -421,24 +434,6 @@ async fn restart_followers(stage: &Stage, writes_checkpoints: bool) {
     lose_responses(&members, &Vec::from_iter(outsiders), restart).await;
 }
 
-async fn read_from_abandoned_leader(stage: &Stage) -> Result<(), String> {
-    let Stage {
-        leader, followers, ..
-    } = stage;
-    stage.ask(leader, "CONFIG SET read-lease yes").await?;
-    stage.ask(leader, "SET key old").await?;
-    sleep_random_ms(100, 200).await;
-    for follower in followers {
-        net::set_out_of_descriptors(follower.number, true);
-        net::reset_connections_between(follower.number, leader.number);
-    }
-    stage.ask(&followers[0], "SET key new").await?;
-    match stage.ask(leader, "GET key").await {
-        Ok(Reply::Text(value)) if value == "old" => Err("a stale read".to_string()),
-        _ => Ok(()),
-    }
-}
-
 async fn retry_elsewhere(stage: &Stage) -> Result<(), String> {
     let Stage {
         cluster,
@@ -597,15 +592,4 @@ fn missing_quorum_is_reported_within_four_seconds() {
             seen.errors > 0 && seen.longest_wait_ms < 4000
         });
     }
-}
-
-#[test]
-fn followers_that_wrongly_suspect_their_leader_honour_its_lease() {
-    expect(Scenario::FalseAlarm, 1, |seen| seen.errors == 0);
-    expect_bug_detected(
-        Bug::VoteEarlyDespiteLease,
-        Scenario::FalseAlarm,
-        1,
-        "a stale read",
-    );
 }

@@ -10,7 +10,7 @@ use crate::base::limits::BATCH_TIMEOUT_MS;
 use crate::command::{Rng, by_name, mutation};
 use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{ForwardCall, ForwardCallResult};
-use crate::node::order::read_index::ReadIndex;
+use crate::node::order::read_index::{ReadIndex, ReadRounds};
 use crate::node::order::remote::{Outcome, RemoteReplies, commands_of_request};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
@@ -153,7 +153,7 @@ impl Model {
         }
         self.messages.extend(
             self.state
-                .start_read_round(self.now_ms)
+                .start_read_round(|| self.now_ms)
                 .map(Message::ReadIndex),
         );
     }
@@ -331,6 +331,12 @@ impl Model {
                     Ok(()) if caller.is_read => {
                         let later = seen.range(id..).copied().find(is_own);
                         assert_eq!(later, None, "seed {seed}: read {id} saw a later write");
+                        let is_newer = |other: &Request| !other.seen.is_subset(seen);
+                        let mut earlier = (0..id).filter(is_own).filter(is_done);
+                        let newer = earlier.find(|other| {
+                            self.requests[*other].caller.is_read && is_newer(&self.requests[*other])
+                        });
+                        assert_eq!(newer, None, "seed {seed}: read {id} went back in time");
                         let missed = done
                             .iter()
                             .find(|write| **write < id && !seen.contains(write));
@@ -365,6 +371,9 @@ fn reads_see_exactly_the_earlier_writes_of_their_connection_or_fail() {
             applied_writes: BTreeSet::new(),
             proxied_count: 0,
         };
+        if seed % 2 == 0 {
+            model.state.read_rounds = ReadRounds::with_spacing(std::time::Duration::ZERO);
+        }
         (0..1000).for_each(|_| model.step(false));
         for _ in 0..20_000 {
             if model.state.queue.is_empty() && model.messages.is_empty() {

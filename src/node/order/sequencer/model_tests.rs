@@ -252,7 +252,7 @@ impl ModelCluster {
             self.forward_messages
                 .push(ForwardMessage::Request(node_index, leader, forward));
         }
-        if let Some(round) = node.state.start_read_round(self.now_ms) {
+        if let Some(round) = node.state.start_read_round(|| self.now_ms) {
             self.read_rounds.push((node_index, round));
         }
         self.collect_outcomes(node_index);
@@ -483,10 +483,10 @@ impl ModelCluster {
             match outcome {
                 Ok(index) => {
                     assert!(
-                        *index >= before[submitted.node],
-                        "batch {origin} ran out of order"
+                        submitted.is_read_only || *index >= before[submitted.node],
+                        "batch {origin} ran ahead of an earlier one"
                     );
-                    before[submitted.node] = *index;
+                    before[submitted.node] = before[submitted.node].max(*index);
                     if submitted.is_read_only {
                         assert!(
                             *index >= submitted.committed_log_len,

@@ -16,13 +16,20 @@ use crate::shard::DeliveredBatch;
 use super::{Sequencer, SequencerState, read_only_batch};
 
 impl Sequencer {
-    /// Starts a read index round, if reads need one and none is in flight.
+    /// Starts a read index round, if reads need one and the rounds in flight allow it.
     pub fn start_read_round(&self) -> Option<u64> {
-        let mut state = self.state.borrow_mut();
-        if state.raft_status.role == RaftRole::Standalone {
-            return None;
+        self.state
+            .borrow_mut()
+            .start_read_round(clock::monotonic_ms)
+    }
+
+    /// The index up to which the log is in the output, if this node may serve reads; otherwise 0.
+    pub fn readable_index(&self) -> u64 {
+        let state = self.state.borrow();
+        match state.is_admission_paused() || state.is_quarantined() {
+            true => 0,
+            false => state.applied.index(),
         }
-        state.start_read_round(clock::monotonic_ms())
     }
 
     /// Completes a read index round. Its reads may run once `index` is applied; `None` means that the round failed.
@@ -50,9 +57,10 @@ impl Sequencer {
 }
 
 impl SequencerState {
-    pub(super) fn start_read_round(&mut self, now_ms: u64) -> Option<u64> {
+    pub(super) fn start_read_round(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
         let role = self.raft_status.role;
         let uses_rounds = matches!(role, RaftRole::Leader { .. } | RaftRole::Follower { .. });
+        self.read_rounds.clear_delay();
         if !uses_rounds || must_proxy(role, self.degraded_reason.as_ref()) {
             return None;
         }
@@ -88,15 +96,15 @@ impl SequencerState {
         None
     }
 
-    /// Delivers the reads at the front of the queue that may run.
+    /// Delivers the queued reads that may run.
     pub(super) fn deliver_reads(&mut self) {
-        let index = self.applied.position.index.max(self.applied.fragment_index);
+        let index = self.applied.index();
         self.read_rounds.on_delivered(index);
         if self.is_admission_paused() || self.is_quarantined() {
             return;
         }
-        let (mut batches, mut time_ms) = (Vec::new(), 0);
-        while let Some((batch, read_ms)) = self.pop_runnable_reads(index) {
+        let (mut batches, mut time_ms, mut position) = (Vec::new(), 0, 0);
+        while let Some((batch, read_ms)) = self.take_runnable_reads(&mut position, index) {
             if read_ms != time_ms && !batches.is_empty() {
                 self.deliver_without_entry(std::mem::take(&mut batches), time_ms);
             }
@@ -108,21 +116,28 @@ impl SequencerState {
         }
     }
 
-    fn pop_runnable_reads(&mut self, applied_index: u64) -> Option<(DeliveredBatch, u64)> {
+    /// Takes the next batch that may run, and its read time. The search starts at `position`, and advances it.
+    fn take_runnable_reads(
+        &mut self,
+        position: &mut usize,
+        applied_index: u64,
+    ) -> Option<(DeliveredBatch, u64)> {
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
-        let (batch, mut read_ms) = self.queue.runnable_reads(is_standalone, applied_index)?;
-        if self
-            .proposals
-            .oldest_conflict_ms(&batch.origin.reads, read_ms)
-            .is_some()
-        {
-            return None;
+        loop {
+            let found = (self.queue).runnable_reads(*position, is_standalone, applied_index)?;
+            let (batch, mut read_ms) = (found.batch, found.read_ms);
+            *position = found.position;
+            let conflict = (self.proposals).oldest_conflict_ms(&batch.origin.reads, read_ms);
+            if conflict.is_some() {
+                *position += 1;
+                continue;
+            }
+            // The reads must not run at an earlier time than a write that they see.
+            if batch.number <= self.applied.last_number_at_stamp {
+                read_ms = read_ms.max(self.applied.stamp_ms);
+            }
+            return Some((read_only_batch(self.queue.take_reads(*position)?), read_ms));
         }
-        // The reads must not run at an earlier time than a write that they see.
-        if batch.number <= self.applied.last_number_at_stamp {
-            read_ms = read_ms.max(self.applied.stamp_ms);
-        }
-        Some((read_only_batch(self.queue.pop_reads()?), read_ms))
     }
 
     fn deliver_without_entry(&mut self, reads: Vec<DeliveredBatch>, read_ms: u64) {

@@ -18,13 +18,13 @@ use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forwarded::{ForwardResponder, ForwardedBatch};
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::queue::{BatchQueue, SendTarget};
-use crate::node::order::read_index::ReadIndex;
+use crate::node::order::read_index::{ReadIndex, ReadRounds};
 use crate::node::order::remote::{Outcome, REQUEST_FLAG_FSYNC, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::rt::{Doorbell, Parker};
 use crate::shard::REMOTE_ORIGIN_CORE;
-use crate::shard::{BatchOrigin, Caller, INTERNAL_CLIENT};
+use crate::shard::{BatchOrigin, Caller, CallerPath, INTERNAL_CLIENT};
 use crate::storage::log::Position;
 
 use super::{Outgoing, Sequencer, SequencerState};
@@ -82,8 +82,8 @@ fn numbered_batch(number: usize) -> Submission {
     }
 }
 
-/// However many batches queue up during a disk stall, the entries decode to what was submitted, and the batches are
-/// delivered in order.
+/// However many batches queue up during a disk stall, the entries decode to what was submitted, and each batch is
+/// delivered once: the writes in order, and no read after a later write.
 #[test]
 fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
     for batches in [1, 2, 3, ENTRY_BATCHES_MAX, 70_000] {
@@ -119,6 +119,14 @@ fn any_number_of_queued_batches_is_logged_and_delivered_in_order() {
         }
         let submitted: Vec<Vec<u8>> = (0..batches).step_by(8).map(commands_of_batch).collect();
         assert!(read == submitted, "{batches} batches");
+        let mut last_write = 0;
+        for number in &answered {
+            assert!(*number >= last_write, "{number} follows {last_write}");
+            if number.is_multiple_of(8) {
+                last_write = *number;
+            }
+        }
+        answered.sort_unstable();
         assert!(answered.iter().copied().eq(0..batches), "{batches} batches");
     }
 }
@@ -185,14 +193,14 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     state.prepare_call_to_leader(1);
     let hung = state.take_forward_call().unwrap();
     state.submit(numbered_batch(1), 1);
-    let old_round = state.start_read_round(1).unwrap();
+    let old_round = state.start_read_round(|| 1).unwrap();
     state.set_raft_status(follower(2, 9));
     // The batch is not resent yet: it may be in the log.
     state.prepare_call_to_leader(2);
     assert!(state.take_forward_call().is_none());
     assert!(
         state
-            .start_read_round(2)
+            .start_read_round(|| 2)
             .is_some_and(|round| round != old_round)
     );
     state.on_empty_entry(Position {
@@ -222,7 +230,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
     };
     state.set_raft_status(follower(1, 8));
     state.submit(numbered_batch(1), 1);
-    let first = state.start_read_round(1).unwrap();
+    let first = state.start_read_round(|| 1).unwrap();
     state.on_read_round_done(first, Some(ReadIndex::local(105)), 1);
     state.set_raft_status(follower(2, 9));
     state.on_empty_entry(Position {
@@ -231,7 +239,7 @@ fn a_read_index_of_an_older_term_is_requested_again() {
         index: 101,
     });
     assert!(state.output.queued().is_empty());
-    let second = state.start_read_round(2).unwrap();
+    let second = state.start_read_round(|| 2).unwrap();
     state.on_read_round_done(second, Some(ReadIndex::local(101)), 2);
     assert!(matches!(
         state.output.queued().front(),
@@ -438,6 +446,46 @@ fn local_and_forwarded_batches_do_not_starve_each_other() {
     );
 }
 
+/// A batch of one read for connection `client`.
+fn read_batch(client: u64, line: &str) -> Submission {
+    let mut batch = Submission::default();
+    batch.local.reads = crate::node::order::renewals::tests::encode(line);
+    batch.local.callers.push(Caller {
+        client,
+        is_read: true,
+        ..internal_caller(0)
+    });
+    batch
+}
+
+#[test]
+fn a_read_waits_only_for_the_earlier_requests_of_its_connection() {
+    let mut state = SequencerState::without_pipelining(7);
+    state.read_rounds = ReadRounds::with_spacing(std::time::Duration::ZERO);
+    state.set_raft_status(RaftStatus {
+        term: 1,
+        role: RaftRole::Follower { leader: 9 },
+    });
+    state.submit(set_blpop_get_batch(1), 0);
+    let rounds = [1, 2, 2, 3].map(|client| {
+        state.submit(read_batch(client, "GET key"), 0);
+        state.start_read_round(|| 0).expect("rounds overlap")
+    });
+    let mut clients_served_after = |round| {
+        state.on_read_round_done(round, Some(ReadIndex::local(0)), 0);
+        let mut clients = Vec::new();
+        while let Some(Outgoing::Deliver(delivery)) = state.output.pop() {
+            let origins = delivery.batches.iter().flat_map(|batch| &batch.local);
+            clients.extend(origins.map(|origin| origin.callers[0].client));
+        }
+        clients
+    };
+    assert_eq!(clients_served_after(rounds[0]), [0; 0]);
+    assert_eq!(clients_served_after(rounds[2]), [0; 0]);
+    assert_eq!(clients_served_after(rounds[3]), [3]);
+    assert_eq!(clients_served_after(rounds[1]), [2, 2]);
+}
+
 /// A batch of `SET`, `BLPOP` and `GET` for connection `client`.
 fn set_blpop_get_batch(client: u64) -> Submission {
     let caller = |seq, is_read| Caller {
@@ -445,7 +493,7 @@ fn set_blpop_get_batch(client: u64) -> Submission {
         seq,
         core: 0,
         is_read,
-        is_ordered: true,
+        path: CallerPath::Ordered,
         protocol: Protocol::Resp3,
     };
     let id = |name: &str| by_name(name.as_bytes()).expect("a command").id;
@@ -595,8 +643,8 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         // The node catches up to index 5 while the leader has yet to commit the write, at index 6.
         state.degraded_reason = None;
         state.on_empty_entry(at(5));
-        state.submit(numbered_batch(1), 1);
-        let early = state.start_read_round(1).unwrap();
+        state.submit(read_batch(1, "GET key"), 1);
+        let early = state.start_read_round(|| 1).unwrap();
         if round_ends_first {
             state.on_read_round_done(early, Some(ReadIndex::local(5)), 2);
         }
@@ -615,7 +663,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
             [Outgoing::RepliesFromLeader(..)]
         ));
 
-        let late = state.start_read_round(5).unwrap();
+        let late = state.start_read_round(|| 5).unwrap();
         state.on_read_round_done(late, Some(ReadIndex::local(6)), 6);
         state.on_empty_entry(at(6));
         assert!(matches!(

@@ -14,7 +14,9 @@ use crate::command::{
 use crate::net::resp::{OwnedArgs, Protocol};
 use crate::shard::tests::generator::{reply_check_for, slot_for_log_header};
 use crate::shard::tests::{NOW_MS, Replies, ReplyCheck, TestHost};
-use crate::shard::{BatchOrigin, Caller, DeliveredBatch, Delivery, REMOTE_ORIGIN_CORE, Shard};
+use crate::shard::{
+    BatchOrigin, Caller, CallerPath, DeliveredBatch, Delivery, REMOTE_ORIGIN_CORE, Shard,
+};
 
 use super::requests::{self, CALL_SCRIPT, DATABASES, NODE_LOCAL_COMMANDS, RENAMES, TAGS, Words};
 
@@ -187,7 +189,7 @@ impl RandomLog {
             seq: 0,
             core: 0,
             is_read,
-            is_ordered: true,
+            path: CallerPath::Ordered,
             protocol: [Protocol::Resp2, Protocol::Resp3][self.rng.below(2)],
         });
         self.commands.insert(number, (spec, command));
