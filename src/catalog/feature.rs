@@ -76,6 +76,8 @@ pub enum Feature {
     ReadLease,
     /// A follower confirms the leader with other voters itself, while it asks for a read index.
     ParallelConfirmation,
+    /// A follower of three commits an entry that it and the leader have written.
+    SyncNotices,
 }
 
 impl Feature {
@@ -116,7 +118,8 @@ impl Feature {
             | Feature::LinkRepair
             | Feature::MoveConnection
             | Feature::ReadLease
-            | Feature::ParallelConfirmation => FOURTH,
+            | Feature::ParallelConfirmation
+            | Feature::SyncNotices => FOURTH,
         }
     }
 

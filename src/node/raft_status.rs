@@ -1,6 +1,7 @@
 //! A node's Raft status, and the interface through which it proposes log entries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,6 +20,10 @@ pub trait Proposer {
     /// # Errors
     /// If the proposal was not accepted.
     fn propose(&self, term: u64, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable>;
+
+    /// Lets the followers commit the last proposal before this node does, if the group can. A commit takes about
+    /// `round_trip`.
+    fn request_sync_notice(&self, _round_trip: Duration) {}
 }
 
 /// This node's status in its Raft group.

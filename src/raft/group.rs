@@ -20,6 +20,7 @@ mod stall;
 mod start;
 mod state;
 mod status;
+mod sync_notice;
 mod transfer;
 mod vote_state;
 mod watch;

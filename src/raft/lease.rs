@@ -11,7 +11,8 @@
 //! - A restarted node, which has forgotten its promise, does not vote for the longest promise (`group/vote_state.rs`).
 //! - The lease is revoked before a membership entry or a leadership transfer leaves this node. Only a transfer ends a
 //!   promise early, so the leader takes no further lease in that term.
-//! - The exposed index is raised before the entry is applied here, and before a commit index is sent.
+//! - The exposed index is raised before the entry is applied here, and before a commit index or a sync notice
+//!   (`group/sync_notice.rs`) is sent.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -36,8 +37,10 @@ struct SharedState {
     /// On the clock of [`boot_ns`]; 0 without a lease.
     deadline_ns: AtomicU64,
     exposed_index: AtomicU64,
+    /// The index of the last sync notice under the current vote, or 0.
+    noticed_index: AtomicU64,
     delivered_index: AtomicU64,
-    /// A read has used the lease since its last renewal.
+    /// A read has bypassed the Raft core, or has tried to, since this flag was last taken.
     is_used: CachePadded<AtomicBool>,
 }
 
@@ -54,11 +57,29 @@ impl SharedLease {
         is_delivered && self.use_until(deadline_ns)
     }
 
+    /// Whether a read of the leader's own state sees what followers have acknowledged before the leader's commit. Such
+    /// reads pause the sync notices, so the answer is soon true.
     #[inline]
-    fn use_until(&self, deadline_ns: u64) -> bool {
+    pub fn covers_leader_read(&self) -> bool {
+        self.mark_used();
+        !self.has_undelivered_notice()
+    }
+
+    #[inline]
+    pub fn has_undelivered_notice(&self) -> bool {
+        self.0.noticed_index.load(Ordering::SeqCst) > self.delivered_index()
+    }
+
+    #[inline]
+    fn mark_used(&self) {
         if !self.0.is_used.load(Ordering::Relaxed) {
             self.0.is_used.store(true, Ordering::Relaxed);
         }
+    }
+
+    #[inline]
+    fn use_until(&self, deadline_ns: u64) -> bool {
+        self.mark_used();
         #[cfg(feature = "sim")]
         if rt::sim::has_bug(rt::sim::Bug::LeaseNeverExpires) {
             return deadline_ns > 0;
@@ -81,7 +102,7 @@ impl SharedLease {
 #[derive(Default)]
 pub(super) struct Lease {
     shared: RefCell<SharedLease>,
-    /// The last entry that this node has committed, or has told a peer to commit.
+    /// The last entry that this node has committed, or has let a peer commit.
     exposed: Cell<Option<LogId>>,
     /// The leader that has this node's promise, and its end on the clock of [`boot_ns`].
     promise: Cell<Option<(LeaderId, u64)>>,
@@ -116,6 +137,25 @@ impl Lease {
         }
     }
 
+    /// As [`expose`](Self::expose), for an entry that this leader has not committed yet.
+    pub(super) fn expose_by_notice(&self, last: LogId) {
+        #[cfg(feature = "sim")]
+        if rt::sim::has_bug(rt::sim::Bug::ReadIndexIgnoresNotice) {
+            return;
+        }
+        self.expose(Some(last));
+        self.set_noticed_index(last.index);
+    }
+
+    pub(super) fn noticed_index(&self) -> u64 {
+        self.shared.borrow().0.noticed_index.load(Ordering::SeqCst)
+    }
+
+    fn set_noticed_index(&self, index: u64) {
+        let noticed_index = &self.shared.borrow().0.noticed_index;
+        noticed_index.store(index, Ordering::SeqCst);
+    }
+
     /// Whether the lease is valid now. Counts as a use.
     pub(super) fn use_now(&self) -> bool {
         let shared = self.shared.borrow();
@@ -128,8 +168,9 @@ impl Lease {
         is_used.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether `leader`, which is this node, may hold a lease from the voters of the membership entry `membership`.
-    pub(super) fn may_hold(&self, leader: LeaderId, membership: Option<LogId>) -> bool {
+    /// Whether `leader`, which is this node, is not giving up its term, and has appended no membership entry after
+    /// `membership`.
+    pub(super) fn is_established(&self, leader: LeaderId, membership: Option<LogId>) -> bool {
         let appended = self.last_membership.get();
         let is_current = appended.is_none_or(|id| id.leader_id != leader) || appended <= membership;
         is_current && !self.is_saving_vote.get() && self.transferred.get() != Some(leader)
@@ -191,6 +232,7 @@ impl Lease {
             rt::sleep(HOLD_POLL_INTERVAL).await;
         }
         self.promise.set(None);
+        self.set_noticed_index(0);
         self.is_saving_vote.set(false);
         saved
     }

@@ -16,6 +16,8 @@ use std::pin::pin;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use futures::channel::oneshot;
+
 use super::types::{LogId, Vote};
 use crate::rt::CoreInstant;
 
@@ -36,6 +38,7 @@ pub(super) struct PendingIo {
     pub(super) background_purge_count: Cell<usize>,
     has_purge_failed: Cell<bool>,
     purge_failure_waker: Cell<Option<Waker>>,
+    next_append_subscriber: Cell<Option<oneshot::Sender<LogId>>>,
 }
 
 struct PendingAppend {
@@ -51,6 +54,17 @@ impl PendingIo {
             .borrow_mut()
             .push_back(PendingAppend { vote, first_log_id });
         self.start_stall_timer();
+    }
+
+    /// Yields the last entry of the next append, once that is written. A later call cancels it.
+    pub(super) fn subscribe_to_next_append(&self) -> oneshot::Receiver<LogId> {
+        let (sender, receiver) = oneshot::channel();
+        self.next_append_subscriber.set(Some(sender));
+        receiver
+    }
+
+    pub(super) fn take_append_subscriber(&self) -> Option<oneshot::Sender<LogId>> {
+        self.next_append_subscriber.take()
     }
 
     /// Records that the append starting at `first` has completed or failed.

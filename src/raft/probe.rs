@@ -19,6 +19,8 @@ pub enum Guarantee {
     Vote((u64, u64)),
     /// The node has the leader's log up to this position.
     Replicated(Position),
+    /// The node, a leader, has synced its log up to this position.
+    Synced(Position),
     /// The log is committed up to this position, so clients may get replies.
     Committed(Position),
     /// Linearizable reads may run once the log is applied up to `index`. `committed` is the highest position that any

@@ -345,8 +345,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let sync_index = last_synced.map_or(0, |record| record.position.index);
         let (proposals, pending) = (self.proposals.clone(), self.pending_io.clone());
         let log = Rc::downgrade(&self.log);
+        let last = records.last().map_or(first, |last| last.position.into());
+        let subscriber = self.pending_io.take_append_subscriber();
         let done = move |result: io::Result<()>| {
             proposals.check_append(&result, &log, sync_index);
+            if let Some(subscriber) = subscriber.filter(|_| result.is_ok()) {
+                // The subscriber's task may have ended.
+                let _ = subscriber.send(last);
+            }
             callback.io_completed(result);
             pending.complete_append(first);
         };

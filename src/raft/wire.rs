@@ -240,6 +240,20 @@ pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
     Ok(vote)
 }
 
+pub(super) fn put_sync_notice(out: &mut Vec<u8>, vote: &Vote, last: LogId) {
+    put_vote(out, vote);
+    put_log_id(out, last);
+}
+
+/// # Errors
+/// `InvalidData` if the input is malformed.
+pub(super) fn decode_sync_notice(bytes: &[u8]) -> io::Result<(Vote, LogId)> {
+    let mut fields = FieldReader::new(bytes, "sync notice");
+    let notice = (read_vote(&mut fields)?, read_log_id(&mut fields)?);
+    fields.expect_end()?;
+    Ok(notice)
+}
+
 /// The leader's vote, and the promise's duration in nanoseconds (u64).
 pub(super) fn put_promise_request(out: &mut Vec<u8>, vote: &Vote, duration: Duration) {
     put_vote(out, vote);

@@ -506,7 +506,7 @@ impl Cluster {
 impl Machine {
     /// Opens the stores for a starting process.
     fn open_disks(&self) -> Disks {
-        let log_write_done = Rc::new(Cell::new(false));
+        let log_write_done = Rc::<quorate::node::simulated::LogWriteSignal>::default();
         Disks {
             log: DiskLog::open(&self.disk, log_write_done.clone()),
             may_have_lost_entries: self.disk.may_have_lost_acked_entries(),

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
+use quorate::node::simulated::LogWriteSignal;
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
 use quorate::storage::log::{AppendCallback, Log, Position, Record};
@@ -254,7 +255,7 @@ struct DiskLogState {
     writer_waker: RefCell<Option<Waker>>,
     /// The error of a failed write. Once it is set, all later writes fail with it.
     poison: RefCell<Option<String>>,
-    log_write_done: Rc<Cell<bool>>,
+    log_write_done: Rc<LogWriteSignal>,
 }
 
 thread_local! {
@@ -274,8 +275,8 @@ struct SyncWaiter {
 }
 
 impl DiskLog {
-    /// Opens the log on `disk`. `log_write_done` is set whenever a sync completes.
-    pub fn open(disk: &Rc<Disk>, log_write_done: Rc<Cell<bool>>) -> Rc<DiskLog> {
+    /// Opens the log on `disk`. `log_write_done` is raised whenever a sync completes.
+    pub fn open(disk: &Rc<Disk>, log_write_done: Rc<LogWriteSignal>) -> Rc<DiskLog> {
         let content = disk.content_with_unsynced();
         // Like the real log, opening syncs all records that it finds.
         for pending in disk.unsynced_changes.take() {
@@ -378,7 +379,7 @@ impl DiskLogState {
         self.synced_change_count.set(change_count);
         let last = self.disk.durable_content.borrow().last();
         self.synced_index.set(last.map_or(0, |last| last.index));
-        self.log_write_done.set(true);
+        self.log_write_done.raise();
         loop {
             let mut waiting = self.sync_waiters.borrow_mut();
             match waiting.front() {

@@ -3,6 +3,7 @@
 //! A history checker sees a premature acknowledgement only if the right machines also crash before the data is safe.
 //! These checks need no crash:
 //! - a node replies to a vote or append request only once the vote or the entries are on its disk;
+//! - a leader sends a sync notice only once it has synced the entry;
 //! - an entry is committed only when a quorum has it, synced if its leader requested a sync;
 //! - a client's write is acknowledged only when a quorum has it, at the durability that the client requested;
 //! - once an entry that requires a sync is committed, no other entry is ever committed at its index;
@@ -40,6 +41,8 @@ pub struct EntryTracker {
     /// A forced recovery has reduced the cluster to one voter, and the other nodes have not all rejoined and caught up
     /// yet.
     pub is_recovering: Cell<bool>,
+    /// Some machines are learners for a while, so a quorum is not a majority of all.
+    pub has_demotions: Cell<bool>,
     /// The node id under which a restore has written its entries, which belong to no group's history.
     pub restorer_id: Cell<Option<u64>>,
 }
@@ -295,7 +298,10 @@ fn check_guarantee(cluster: &Cluster, machine: &Machine, promise: Guarantee) -> 
         Guarantee::Vote(vote) if machine.durable_vote() < Some(vote) => Err(format!(
             "replied to the vote request {vote:?} before saving it"
         )),
-        Guarantee::Vote(_) | Guarantee::ServesSlot { .. } => Ok(()),
+        Guarantee::Synced(last) if !machine.has_entry(last, true) => {
+            Err(format!("sent a notice for {last:?} before syncing it"))
+        }
+        Guarantee::Vote(_) | Guarantee::Synced(_) | Guarantee::ServesSlot { .. } => Ok(()),
         Guarantee::ReadIndex { committed, index } => {
             match entry_tracker
                 .entries_required_on_disk(committed)
@@ -346,7 +352,8 @@ fn check_quorum_has_entry(
         .iter()
         .filter(|machine| machine.has_entry(position, synced));
     let holders: Vec<u64> = holders.map(|machine| machine.number).collect();
-    let is_quorum = match cluster.setup.has_multiple_groups() {
+    let has_demotions = cluster.entry_tracker.has_demotions.get();
+    let is_quorum = match cluster.setup.has_multiple_groups() || has_demotions {
         true => cluster.entry_tracker.is_quorum(position, &holders),
         false => holders.len() >= quorum,
     };

@@ -31,6 +31,10 @@ use crate::record::{History, RequestCounts};
 use crate::splitting::{SplitDriver, SplitFault};
 use crate::workload::Worker;
 
+/// The one-way delay between the nodes of every third seed. Entries, calls and read index rounds are then pipelined, and
+/// followers commit on sync notices.
+const DISTANCE_US: u64 = 4000;
+
 /// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -183,6 +187,9 @@ impl Plan {
         let shared_slot = slot.clone();
         let result = sim::run(self.seed, async move {
             sim::plant_bug(plan.bug);
+            if plan.seed % 3 == 2 || crate::seeds::env_number("QUORATE_SIM_DISTANT", 0) > 0 {
+                sim::net::set_distance(DISTANCE_US);
+            }
             let history = History::new();
             *shared_slot.borrow_mut() = Some(history.clone());
             match plan.disaster {

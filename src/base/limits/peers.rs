@@ -57,6 +57,14 @@ pub const LEASE_USABLE_PERCENT: u32 = 75;
 /// A leader stops renewing its read lease once no read has used it for this long.
 pub const LEASE_IDLE_MS: u64 = 10_000;
 
+/// A leader sends no sync notice while its entries in flight are larger than this, because reads would wait for their
+/// transfer.
+pub const SYNC_NOTICE_BYTES_MAX: usize = 128 * 1024;
+
+/// For how long a leader sends no sync notices after a read that they would have delayed: one at `consistency leader`,
+/// or one that a nearby voter has confirmed.
+pub const SYNC_NOTICE_PAUSE_MS: u64 = 1000;
+
 /// How long the leader delays sending a new commit index so that it can piggyback on the next AppendEntries request, if
 /// the follower is not waiting for it. Longer than a busy leader's gap between entries, and short enough to keep
 /// followers current.

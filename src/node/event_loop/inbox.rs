@@ -269,7 +269,9 @@ impl Engine {
             self.router.raise_all_fences();
             self.freshness.publish(fresh_as_of_ms);
         }
-        let index = (self.default_guarantees.reads_by_lease).then(|| sequencer.readable_index());
+        let is_needed =
+            self.default_guarantees.reads_by_lease || self.read_lease.has_undelivered_notice();
+        let index = is_needed.then(|| sequencer.readable_index());
         if let Some(index) = index.filter(|index| *index != self.read_lease.delivered_index()) {
             self.router.raise_all_fences();
             self.read_lease.set_delivered_index(index);

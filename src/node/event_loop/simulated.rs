@@ -1,7 +1,7 @@
 //! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the server's event loop
 //! (`iteration`) without io_uring or epoll. [`SimulatedClients`] replaces the client connections of one core.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::DerefMut;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -49,8 +49,23 @@ pub struct Disks {
     pub may_have_lost_entries: bool,
     pub meta: Rc<MetaDisk>,
     pub checkpoint_db: Arc<CheckpointDb>,
-    /// The log sets this flag when one of its writes has completed.
-    pub log_write_done: Rc<Cell<bool>>,
+    pub log_write_done: Rc<LogWriteSignal>,
+}
+
+/// Tells the Raft core that a write of the log has completed, as its ring would.
+#[derive(Default)]
+pub struct LogWriteSignal {
+    is_set: Cell<bool>,
+    parker: OnceCell<Parker>,
+}
+
+impl LogWriteSignal {
+    pub fn raise(&self) {
+        self.is_set.set(true);
+        if let Some(parker) = self.parker.get() {
+            parker.notify();
+        }
+    }
 }
 
 /// The simulated client connections of one core.
@@ -74,7 +89,7 @@ struct SimulatedCore<W> {
     /// them.
     must_resume: bool,
     parker: Parker,
-    log_write_done: Rc<Cell<bool>>,
+    log_write_done: Rc<LogWriteSignal>,
     fatal_error: Rc<RefCell<Option<String>>>,
 }
 
@@ -113,6 +128,7 @@ impl SimulatedNode {
         let log_write_done = disks.log_write_done;
         let storage = persistent_state(disks.log, disks.may_have_lost_entries, disks.meta, store);
         let parker = parkers[layout.raft_core].clone();
+        log_write_done.parker.get_or_init(|| parker.clone());
         let raft =
             start_raft_with_storage(&config, layout, storage, Arc::default(), parker).await?;
         let (group, cluster) = (raft.group.clone(), raft.cluster.clone());
@@ -442,7 +458,7 @@ impl<W: SimulatedClients> CoreIo for SimulatedCore<W> {
     fn release_idle_memory(&mut self) {}
 
     fn take_file_io_completed(&mut self) -> bool {
-        self.engine.borrow().raft.is_some() && self.log_write_done.take()
+        self.engine.borrow().raft.is_some() && self.log_write_done.is_set.take()
     }
 
     /// Always false, because simulated I/O needs no separate submission.

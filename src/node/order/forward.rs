@@ -91,14 +91,20 @@ pub(super) struct BatchForwarder {
 }
 
 impl BatchForwarder {
-    pub fn readiness(&self) -> Readiness {
+    pub fn readiness(&self, queue: &BatchQueue) -> Readiness {
         if self.unsent.is_some() || self.in_flight.len() >= 2 * ENTRIES_PIPELINED_MAX {
             return Readiness::AfterResponse;
         }
         if self.in_flight.is_empty() {
             return Readiness::Now;
         }
+        // After a sync notice, this node applies its batches a round trip before the leader responds.
+        let is_applied = !queue.has_forwarded_batches();
+        #[cfg(feature = "sim")]
+        let is_applied =
+            is_applied && !crate::rt::sim::has_bug(crate::rt::sim::Bug::AppliedCallBlocksNext);
         match (self.pipelining, self.pipeline_end) {
+            (_, Some(_)) if is_applied => Readiness::Now,
             (CallPipelining::IfDistant, Some((_, sent_at))) if self.timing.is_distant() => {
                 let at = sent_at + self.timing.pipelined_spacing();
                 match at <= Instant::now() {

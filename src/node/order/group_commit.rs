@@ -112,6 +112,10 @@ impl GroupCommit {
             .map(|last| last + gap)
     }
 
+    pub fn quorum_latency(&self) -> Duration {
+        self.quorum_latency
+    }
+
     /// After a commit, makes the next entry wait for `commands` commands: those just answered plus those queued.
     pub fn open_batch_window(&mut self, commands: usize, now: Instant) {
         let delay_max = (self.write_time + self.write_to_commit_time) / BATCH_WINDOW_DIVISOR;

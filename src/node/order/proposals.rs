@@ -6,15 +6,17 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 
-use crate::base::limits::{ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX};
+use crate::base::limits::{ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX, SYNC_NOTICE_BYTES_MAX};
+use crate::command::{Route, by_id, mutation};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 
 use super::batching::BuiltEntry;
 use super::forwarded::ForwardResponder;
 use super::group_commit::GroupCommit;
-use super::renewals::{Renewals, SlotFilter};
+use super::renewals::{Renewals, SlotFilter, commands_of_batches};
 
 /// How soon to check again whether the Raft group has appended the previous entry.
 const APPEND_POLL_INTERVAL: Duration = Duration::from_micros(100);
@@ -25,6 +27,9 @@ pub struct Proposal {
     pub term: u64,
     pub responders: Vec<Rc<ForwardResponder>>,
     pub renewals: Renewals,
+    payload: Bytes,
+    /// Computed when a sync notice first depends on it.
+    changes_catalog: OnceCell<bool>,
     /// The followers' requests for a read index that wait for this entry to commit.
     pub read_waiters: Vec<oneshot::Sender<()>>,
 }
@@ -32,6 +37,8 @@ pub struct Proposal {
 #[derive(Default)]
 pub struct Proposals {
     in_flight: VecDeque<Proposal>,
+    /// The cluster version has sync notices.
+    pub allows_sync_notices: bool,
     next_tag: u64,
     /// The entry in flight is written locally, so the next may be proposed while it is replicated and applied.
     is_local_write_done: bool,
@@ -115,9 +122,32 @@ impl Proposals {
             tag,
             term: status.term,
             responders: entry.responders,
-            renewals: Renewals::new(entry.payload),
+            renewals: Renewals::new(entry.payload.clone()),
+            payload: entry.payload,
+            changes_catalog: OnceCell::new(),
             read_waiters: Vec::new(),
         });
+    }
+
+    /// If the last proposal has a distant follower's batches and should get a sync notice: the round trip to the quorum.
+    /// A change of users or settings gets none, so that the leader enforces it by the time it is acknowledged.
+    pub fn round_trip_saved_by_notice(&self, role: RaftRole) -> Option<Duration> {
+        let is_forwarded = !self.in_flight.back()?.responders.is_empty();
+        let bytes = || {
+            self.in_flight
+                .iter()
+                .map(|one| one.payload.len())
+                .sum::<usize>()
+        };
+        let changes_catalog = |one: &Proposal| {
+            *(one.changes_catalog).get_or_init(|| has_write_for_all_shards(&one.payload))
+        };
+        let is_wanted = self.allows_sync_notices
+            && is_forwarded
+            && self.next_pipelined_proposal_time(role).is_some()
+            && bytes() <= SYNC_NOTICE_BYTES_MAX
+            && !self.in_flight.iter().any(changes_catalog);
+        is_wanted.then(|| self.group_commit.quorum_latency())
     }
 
     /// The stamp of the oldest entry in flight that the encoded `reads` must wait for, if they run at `read_ms`.
@@ -216,4 +246,20 @@ impl Proposals {
             .next_pipelined_proposal_time()
             .filter(|_| !self.is_pipelining_disabled && role != RaftRole::Standalone)
     }
+}
+
+fn has_write_for_all_shards(payload: &[u8]) -> bool {
+    let is_for_all = |id| by_id(id).is_none_or(|spec| matches!(spec.route, Route::WriteAll(_)));
+    let Some(mut batches) = commands_of_batches(payload) else {
+        return true;
+    };
+    batches.any(|mut commands| {
+        while let Some(header) = mutation::parse_header(commands) {
+            if is_for_all(header.id) {
+                return true;
+            }
+            commands = &commands[header.length..];
+        }
+        false
+    })
 }

@@ -305,6 +305,11 @@ impl BatchQueue {
         self.batches.is_empty()
     }
 
+    pub fn has_forwarded_batches(&self) -> bool {
+        let mut batches = self.batches.iter();
+        batches.any(|batch| matches!(batch.state, BatchState::Forwarded { .. }))
+    }
+
     pub fn has_proxied_batches(&self) -> bool {
         let mut batches = self.batches.iter();
         batches.any(|batch| batch.state == BatchState::Proxied)

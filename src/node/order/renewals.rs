@@ -105,6 +105,16 @@ impl SlotFilter {
     }
 }
 
+/// The encoded commands of each batch of an entry. `None` if the entry is malformed.
+pub fn commands_of_batches(payload: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let batches = entry::decode_batches(payload)?.into_iter();
+    let batches = batches.filter(|(id, _)| id.node != entry::DIGEST_REQUEST_NODE_ID);
+    Some(batches.map(|(_, range)| {
+        let commands = &payload[range];
+        &commands[CallMarker::decode(commands).map_or(0, |(_, length)| length)..]
+    }))
+}
+
 /// The slots in which an entry in flight can renew keys.
 pub struct Renewals {
     payload: Bytes,
@@ -133,12 +143,8 @@ impl Renewals {
 
     fn find_slots(&self) -> Option<Box<SlotFilter>> {
         let mut filter = SlotFilter::EMPTY;
-        for (id, range) in entry::decode_batches(&self.payload)? {
-            if id.node != entry::DIGEST_REQUEST_NODE_ID {
-                let commands = &self.payload[range];
-                let marker_bytes = CallMarker::decode(commands).map_or(0, |(_, length)| length);
-                filter.add_commands(&commands[marker_bytes..], may_renew);
-            }
+        for commands in commands_of_batches(&self.payload)? {
+            filter.add_commands(commands, may_renew);
         }
         (filter != SlotFilter::EMPTY).then(|| Box::new(filter))
     }

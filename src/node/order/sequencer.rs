@@ -631,6 +631,9 @@ impl SequencerState {
                 self.on_proposal_failed(tag, &reason);
                 break;
             }
+            if let Some(round_trip) = self.proposals.round_trip_saved_by_notice(status.role) {
+                group.request_sync_notice(round_trip);
+            }
             proposed = true;
             self.counts.proposed += 1;
         }

@@ -310,6 +310,9 @@ impl RaftCore {
         if let Some(cluster) = &self.cluster {
             cluster.rpc.transport.set_cluster_version(version);
             cluster.rpc.update_lease();
+            if Feature::SyncNotices.is_in(version) {
+                self.sequencer.allow_sync_notices();
+            }
             if Feature::CallPipelining.is_in(version) {
                 self.sequencer
                     .set_call_pipelining(CallPipelining::IfDistant);

@@ -170,6 +170,10 @@ impl Proposer for Group {
     fn propose(&self, term: u64, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
         self.propose_in_term(term, tag, payload, sync)
     }
+
+    fn request_sync_notice(&self, round_trip: Duration) {
+        Group::request_sync_notice(self, round_trip);
+    }
 }
 
 impl RaftCore {

@@ -170,6 +170,9 @@ impl RaftCore {
         let (group, state_machine) = (self.group.clone(), self.state_machine.clone());
         rt::spawn(async move {
             state_machine.wait_for_local_checkpoint().await;
+            if group.wait_noticed_applied().await {
+                state_machine.wait_for_local_checkpoint().await;
+            }
             let saves = &state_machine.saves;
             let Some(started) = on_start(saves) else {
                 return;

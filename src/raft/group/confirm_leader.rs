@@ -23,11 +23,11 @@ use openraft::{AsyncRuntime, ReadPolicy};
 use crate::base::clock::moving_average;
 use crate::base::limits::{
     READ_INDEX_FALLBACK_MS_MIN, READ_INDEX_FALLBACK_ROUND_TRIPS, READ_INDEX_VOTER_BACKOFF_MS,
-    READ_INDEX_VOTER_PROBE_MS,
+    READ_INDEX_VOTER_PROBE_MS, SYNC_NOTICE_PAUSE_MS,
 };
 use crate::raft::peers::{MemberAddresses, Peer, RaftTransport};
 use crate::raft::runtime::Glommio;
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{LogId, TypeConfig, Vote};
 
 use super::Group;
 
@@ -68,8 +68,8 @@ struct VoterStats {
     failed_at: Option<Instant>,
     /// When a follower last chose or probed the voter.
     queried_at: Option<Instant>,
-    /// The voter has confirmed the last request in time.
-    has_confirmed: bool,
+    /// The time of the last request, if the voter has confirmed it in time.
+    confirmed_at: Option<Instant>,
 }
 
 /// A follower's queries to other voters, whose confirmation a read index needs.
@@ -114,8 +114,8 @@ impl VoterClient {
         let voter = stats.entry(id).or_default();
         voter.round_trip = moving_average(voter.round_trip, started.elapsed());
         voter.failed_at = matches!(response, Ok(Err(_))).then_some(started);
-        voter.has_confirmed = matches!(response, Ok(Ok(true)));
-        voter.has_confirmed
+        voter.confirmed_at = matches!(response, Ok(Ok(true))).then_some(started);
+        voter.confirmed_at.is_some()
     }
 
     /// Whether all of `voters`, which typically take `round_trip`, confirm the leader of `vote` without a long delay.
@@ -139,6 +139,25 @@ impl VoterClient {
         };
         let response = peers.request_promise(&voter, vote, duration).await;
         response.unwrap_or(false)
+    }
+
+    /// See [`RaftTransport::send_sync_notice`].
+    pub(super) fn send_sync_notice(&self, id: u64, vote: Vote, last: LogId) {
+        if let Some((peers, voter)) = self.transport_to(id) {
+            peers.send_sync_notice(&voter, vote, last);
+        }
+    }
+
+    /// The typical round trip to the nearest voter that has lately confirmed a leader for this node's reads.
+    pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
+        let (stats, age_max) = (
+            self.stats.borrow(),
+            Duration::from_millis(SYNC_NOTICE_PAUSE_MS),
+        );
+        let is_recent = |at: Instant| at.elapsed() < age_max;
+        let confirming =
+            { stats.values() }.filter(|voter| voter.confirmed_at.is_some_and(is_recent));
+        confirming.map(|voter| voter.round_trip).min()
     }
 
     /// Whether `id` confirms within `timeout` that it would accept a leadership transfer.
@@ -226,7 +245,7 @@ impl VoterClient {
         let interval = Duration::from_millis(READ_INDEX_VOTER_PROBE_MS);
         for id in voters {
             let voter = stats.entry(id).or_default();
-            if voter.has_confirmed && chosen.len() < count {
+            if voter.confirmed_at.is_some() && chosen.len() < count {
                 chosen.push(id);
                 slowest = voter.round_trip;
             } else if voter.queried_at.is_none_or(|at| now - at >= interval) {

@@ -62,6 +62,10 @@ impl Group {
         }
     }
 
+    pub(super) fn uses_read_lease(&self) -> bool {
+        self.vote_state.lease_renewal.is_enabled.get()
+    }
+
     /// As [`read_index`](Group::read_index), without contacting a quorum. `None` unless this node holds a read lease;
     /// if it may hold one, it then asks for it.
     pub fn lease_read_index(&self) -> Option<u64> {
@@ -88,8 +92,8 @@ impl Group {
         let (vote, _) = self.leader_commit_index()?;
         let server = self.raft.server_metrics();
         let membership = *server.borrow_watched().membership_config.log_id();
-        let may_hold = self.vote_state.lease_renewal.is_enabled.get()
-            && self.read_lease.may_hold(vote.leader_id, membership);
+        let may_hold =
+            self.uses_read_lease() && self.read_lease.is_established(vote.leader_id, membership);
         may_hold.then_some(vote)
     }
 

@@ -194,7 +194,8 @@ impl Group {
             }
             RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => Unavailable::NoLeader,
         })?;
-        Ok(linearizer.read_log_id().index())
+        let index = linearizer.read_log_id().index();
+        Ok(index.max(self.read_lease.noticed_index()))
     }
 
     /// The read index if no other node can have acknowledged a write: this node is the only member, is the leader, and

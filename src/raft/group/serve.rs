@@ -45,6 +45,7 @@ impl Group {
             #[cfg(feature = "sim")]
             crate::raft::probe::report_ack(vote, Some(last));
             self.assert_written(vote, last);
+            self.on_entries_written(vote, last);
         }
         match response {
             AppendResponse::HigherVote(local_vote) => check_may_reveal_vote(vote, local_vote)?,

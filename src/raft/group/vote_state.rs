@@ -17,6 +17,7 @@ use super::failure_detector::FailureDetector;
 use super::read_lease::LeaseRenewal;
 use super::retention::Retention;
 use super::split::SplitState;
+use super::sync_notice::SyncNotices;
 
 /// Shared by a group's handle, its background task and its RPC handlers.
 pub(super) struct VoteState {
@@ -26,6 +27,7 @@ pub(super) struct VoteState {
     /// How long a restarted node abstains.
     pub abstention: Duration,
     pub lease_renewal: LeaseRenewal,
+    pub sync_notices: SyncNotices,
     /// The shortest election timeout. Also how long a leadership transfer waits for the successor to catch up.
     pub election_timeout_min: Duration,
     /// How long a leader must be silent before a follower suspects it: the lease, unless the heartbeats are so far apart
@@ -81,6 +83,7 @@ impl VoteState {
             lease,
             abstention,
             lease_renewal: LeaseRenewal::default(),
+            sync_notices: SyncNotices::default(),
             election_timeout_min: Duration::from_millis(options.election_ms_min),
             silence_timeout: lease.max(Duration::from_millis(
                 MISSED_HEARTBEATS_MIN * options.heartbeat_ms,

@@ -48,12 +48,14 @@ pub(super) enum RequestKind {
     /// An append or heartbeat that lets the receiver vote at any time. Sent from cluster version 3 on.
     AppendWithoutLease = 11,
     HeartbeatWithoutLease = 12,
-    /// The response echoes the payload. Sent from cluster version 4 on, like the next two.
+    /// The response echoes the payload. Sent from cluster version 4 on, like the next three.
     Probe = 13,
     /// Asks the receiver to connect to the node whose address is the payload.
     OpenTunnel = 14,
     /// Asks the receiver to hold its next vote, for the sender's read lease.
     RequestPromise = 15,
+    /// Tells a follower how far the sender, its leader, has synced the log.
+    SyncNotice = 16,
     /// Asks whether the receiver would accept a leadership transfer.
     WouldAcceptLeadership = 30,
 }
@@ -110,6 +112,7 @@ impl ConnectionClass {
             ConnectionClass::Entries => &[
                 RequestKind::Append,
                 RequestKind::AppendWithoutLease,
+                RequestKind::SyncNotice,
                 RequestKind::Probe,
             ],
             ConnectionClass::CheckpointTransfer => &[

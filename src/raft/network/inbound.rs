@@ -329,6 +329,12 @@ impl PeerSession {
                 self.check_sender(vote)?;
                 bool_response(handlers.group.handle_promise_request(vote, duration))
             }
+            RequestKind::SyncNotice => {
+                let (vote, last) = wire::decode_sync_notice(&payload).map_err(malformed)?;
+                self.check_sender(vote)?;
+                handlers.group.handle_sync_notice(vote, last);
+                echo(Bytes::new())
+            }
             RequestKind::WouldAcceptLeadership => {
                 bool_response(handlers.group.would_accept_leadership())
             }

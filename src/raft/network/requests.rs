@@ -17,7 +17,7 @@ use super::transport::Transport;
 use super::{CallError, checkpoint_sender};
 use crate::base::limits::{PEER_CONNECT_TIMEOUT_MS, PEER_EAGER_COMMIT_WINDOW_MS, PEER_PROBE_BYTES};
 use crate::raft::peers::{Checkpoint, Peer, RaftTransport, RpcFuture};
-use crate::raft::types::{AppendResponse, TypeConfig, Vote};
+use crate::raft::types::{AppendResponse, LogId, TypeConfig, Vote};
 use crate::raft::wire;
 
 impl From<CallError> for io::Error {
@@ -126,6 +126,15 @@ impl RaftTransport for Transport {
             |out| wire::put_promise_request(out, &vote, duration),
             wire::decode_bool,
         )
+    }
+
+    fn send_sync_notice(&self, to: &Peer, vote: Vote, last: LogId) {
+        if let Ok(target) = self.target(to, ConnectionClass::Entries) {
+            // The next append reports an error.
+            drop(self.request(target, RequestKind::SyncNotice, |out| {
+                wire::put_sync_notice(out, &vote, last)
+            }));
+        }
     }
 
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {

@@ -34,7 +34,7 @@ use openraft::storage::Snapshot;
 
 use super::applier::CheckpointChunks;
 use super::lease::Lease;
-use super::types::{AppendResponse, LeaderId, Membership, Node, TypeConfig, Vote};
+use super::types::{AppendResponse, LeaderId, LogId, Membership, Node, TypeConfig, Vote};
 use pipeline::Pipeline;
 
 pub(super) use acks::{AckTracker, SendWatermark};
@@ -77,6 +77,9 @@ pub(super) trait RaftTransport {
     fn request_promise(&self, to: &Peer, _vote: Vote, _duration: Duration) -> RpcFuture<bool> {
         to.no_transport_error()
     }
+
+    /// Tells a follower that the leader of `vote` has synced its log up to `last`. The notice may be lost.
+    fn send_sync_notice(&self, _to: &Peer, _vote: Vote, _last: LogId) {}
 
     /// Queries whether a node would accept a leadership transfer.
     fn would_accept_transfer(&self, to: &Peer) -> RpcFuture<bool> {

@@ -110,6 +110,20 @@ pub enum Bug {
     LeaseIgnoresExposedIndex,
     /// A follower uses a read index although the voters that it was to ask have not confirmed the leader.
     SkipVoterConfirmation,
+    /// A read index does not cover the entries that followers may commit because of a sync notice.
+    ReadIndexIgnoresNotice,
+    /// A follower commits the entries of a sync notice before its own append has completed.
+    NoticeCommitsPendingAppend,
+    /// A leader sends a sync notice for an entry that is only in its page cache.
+    NoticeBeforeSync,
+    /// A leader of five voters sends sync notices.
+    NoticeWithFiveVoters,
+    /// A leader sends sync notices while the voters change.
+    NoticeDuringMembershipChange,
+    /// A leader sends sync notices although the commit must wait for another zone.
+    NoticeWithinOneZone,
+    /// A follower's next forward call waits for the response to one whose batches it has applied.
+    AppliedCallBlocksNext,
     /// A follower sends a batch in doubt again without waiting for its fence.
     ResendWithoutFence,
     /// A node still serves the calls that arrive on a connection that a fence has replaced.

@@ -64,6 +64,8 @@ pub(super) struct Net {
     pipes: RefCell<Vec<std::rc::Weak<Pipe>>>,
     /// Machines on which `connect` and `accept` fail with `EMFILE`.
     machines_out_of_descriptors: RefCell<BTreeSet<u64>>,
+    /// Added to the delay of every link.
+    distance_us: Cell<u64>,
 }
 
 impl Net {
@@ -188,7 +190,7 @@ impl NetLink {
 
     fn latency_ns(&self) -> u64 {
         let spread = self.delay_us_max.saturating_sub(self.delay_us_min);
-        let mut us = self.delay_us_min + below(spread + 1);
+        let mut us = world().net.distance_us.get() + self.delay_us_min + below(spread + 1);
         if below(1000) < self.loss_permille {
             us += RETRANSMIT_TIMEOUT_US * (1 + below(3));
         }
@@ -200,6 +202,11 @@ impl NetLink {
 pub fn net_link(from: u64, to: u64) -> NetLink {
     let links = world().net.links.borrow();
     links.get(&(from, to)).copied().unwrap_or_default()
+}
+
+/// Adds `us` to the delay of every link, in each direction.
+pub fn set_distance(us: u64) {
+    world().net.distance_us.set(us);
 }
 
 /// Changes the link from one machine to another.

@@ -39,7 +39,7 @@ fn a_leader_reads_directly_only_while_it_holds_a_lease() {
         let leader = cluster.leader();
         let mut connection = cluster.connect(leader);
         let followers = [1, 2].map(|offset| (leader + offset) % 3);
-        assert_eq!(connection.run("CONFIG SET no-quorum-timeout 500"), ok());
+        assert_eq!(connection.run("CONFIG SET no-quorum-timeout 1000"), ok());
         followers.iter().for_each(|node| cluster.pause(*node));
         std::thread::sleep(Duration::from_millis(LEASE_PROMISE_MS_MAX));
         let refused = connection.run("GET key");

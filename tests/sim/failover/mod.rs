@@ -2,6 +2,7 @@
 //! in time. The clients pipeline writes and reads over the keys of all groups (see the module `pipelines`).
 
 mod links;
+mod notices;
 mod pops;
 mod reads;
 
@@ -60,6 +61,8 @@ enum Scenario {
         voters: u64,
         has_lease: bool,
     },
+    /// See the module `notices`.
+    Notices(notices::Test),
     /// A client's node is killed after its write has committed, and the client retries with `ONCE` on another node.
     RetryElsewhere,
     /// Pops commit after their clients were answered, because the followers' disks stall.
@@ -132,6 +135,9 @@ impl Scenario {
         );
         setup.has_witness = matches!(self, Scenario::LeaderLinksWithWitness);
         setup.checks_acks_against_disks = bug.is_none();
+        if let Scenario::Notices(test) = self {
+            test.configure(&mut setup);
+        }
         on_new_thread(seed, move || {
             sim::run(seed, async move {
                 sim::plant_bug(bug);
@@ -243,6 +249,7 @@ impl Scenario {
             Scenario::FrozenRelay => links::freeze_relay(stage).await?,
             Scenario::ShortInterruption => links::interrupt_subscriber(stage).await?,
             Scenario::IsolatedPublisher => links::isolate_publisher(stage).await?,
+            Scenario::Notices(test) => test.run(stage).await?,
             Scenario::Distance => links::slow_down(stage).await?,
             Scenario::Reads {
                 test, has_lease, ..

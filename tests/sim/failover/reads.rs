@@ -4,20 +4,19 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures::FutureExt;
 use futures::future::{join, join_all, try_join_all};
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::sim::{self, Bug, net};
 
 use super::{Scenario, Stage, expect, expect_bug_detected};
 use crate::cluster::{Machine, SLEW_PERMILLE};
-use crate::nemesis::{cut_between, sleep_random_ms, update_link};
+use crate::nemesis::{cut_between, cut_link, sleep_random_ms, update_link};
 use crate::reply::Reply;
 
-const STALE: &str = "a stale read";
+pub(super) const STALE: &str = "a stale read";
 
 /// The round trip between distant nodes.
-const ROUND_TRIP_MS: u64 = 60;
+pub(super) const ROUND_TRIP_MS: u64 = 60;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Test {
@@ -37,7 +36,7 @@ pub(super) enum Test {
     SlowApply,
     /// The leader and one follower are separated from the others.
     Minority,
-    /// A follower's disk fills up before it has applied the read index of a read, which a write follows.
+    /// A follower's disk fills up while a read waits for its read index, and a later write is forwarded.
     FullDisk,
 }
 
@@ -93,7 +92,14 @@ impl Test {
                 stage.cluster.start(&followers[0]);
                 return outcome;
             }
-            _ => abandon(followers, &[leader]),
+            _ => {
+                // The last promises arrive, and no newer ones are given.
+                for follower in followers {
+                    cut_link(leader.number, follower.number);
+                }
+                sleep_random_ms(101, 102).await;
+                abandon(followers, &[leader]);
+            }
         }
         write_then_read(stage, &followers[1], leader).await
     }
@@ -107,13 +113,13 @@ impl Test {
     }
 }
 
-fn set_delay(from: &Machine, to: &Machine, ms: u64) {
+pub(super) fn set_delay(from: &Machine, to: &Machine, ms: u64) {
     update_link(from.number, to.number, |link| {
         (link.delay_us_min, link.delay_us_max) = (ms * 1000, ms * 1000)
     });
 }
 
-fn make_all_distant(stage: &Stage) {
+pub(super) fn make_all_distant(stage: &Stage) {
     for one in &stage.cluster.machines {
         for other in &stage.cluster.machines {
             set_delay(one, other, ROUND_TRIP_MS / 2);
@@ -156,10 +162,11 @@ async fn read_then_write_on_full_disk(stage: &Stage) -> Result<(), String> {
     let follower = &stage.followers[0];
     let session = follower.connect().ok_or("the node is down")?;
     Device::Log.set_health(follower.number, Health::Full);
-    let write = stage.ask(&stage.leader, "SET key 1");
-    let (client, pause) = (stage.worker(follower), sleep_random_ms(0, 3));
-    let pipeline = pause.then(|()| client.send_read_then_write(&session));
-    join(write, pipeline).await.0.map(drop)
+    stage.ask(&stage.leader, "SET key 1").await?;
+    // The follower starts to proxy before the read index arrives.
+    set_delay(&stage.leader, follower, 200);
+    stage.worker(follower).send_read_then_write(&session).await;
+    Ok(())
 }
 
 /// The leader is slow to read a committed entry, which a follower has applied by then.
@@ -177,7 +184,7 @@ async fn read_behind_follower(stage: &Stage) -> Result<(), String> {
 }
 
 /// The median of a client's requests, in round trips.
-async fn median_round_trips(
+pub(super) async fn median_round_trips(
     stage: &Stage,
     machine: &Rc<Machine>,
     request: &str,

@@ -18,6 +18,10 @@ impl Sequencer {
         self.state.borrow_mut().forwarder.pipelining = pipelining;
     }
 
+    pub fn allow_sync_notices(&self) {
+        self.state.borrow_mut().proposals.allows_sync_notices = true;
+    }
+
     /// Records how long a forward call took, and how much of that the leader needed.
     pub fn record_call_time(&self, call_time: Duration, at_leader: Duration) {
         let timing = &mut self.state.borrow_mut().forwarder.timing;
@@ -103,7 +107,7 @@ impl SequencerState {
 
     /// Whether a forward call may be sent now. If only its spacing prevents that, schedules the next attempt.
     fn may_forward(&mut self) -> bool {
-        let readiness = self.forwarder.readiness();
+        let readiness = self.forwarder.readiness(&self.queue);
         if let Readiness::At(at) = readiness
             && self.queue.commands_waiting() > 0
         {
