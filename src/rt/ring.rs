@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::backend::Backend;
 use super::driver::buffers::BUFFER_BYTES;
@@ -81,6 +81,15 @@ const TAG_FILE: u64 = 4 << 56;
 const TAG_IGNORE: u64 = 5 << 56;
 const TAG_AWAITED_OP: u64 = 6 << 56;
 const TAG_TYPE_MASK: u64 = 0xFF << 56;
+
+/// Whom the completions of one call into the kernel concern.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Completed {
+    Nothing,
+    ForTasks,
+    /// At least one concerns a client, a file or the doorbell.
+    ForEventLoop,
+}
 
 /// One core's ring. Cheap to clone; not `Send`.
 #[derive(Clone)]
@@ -164,7 +173,8 @@ impl Ring {
     ///
     /// An idle core sleeps for up to `limit`, until an operation completes, a timer is due or another thread signals
     /// its doorbell (an eventfd). It is idle if no task ran, `busy` is false, the parker was not notified, and
-    /// `has_work` finds nothing in a last check of the queues.
+    /// `has_work` finds nothing in a last check of the queues. Operations that tasks await, such as those on peer
+    /// connections, do not end that time unless the tasks leave work for the event loop.
     ///
     /// # Errors
     /// If the ring itself fails, which is fatal.
@@ -173,31 +183,54 @@ impl Ring {
         completions: &mut Vec<Completion>,
         busy: bool,
         limit: Duration,
-        has_work: impl FnOnce() -> bool,
+        has_work: impl Fn() -> bool,
     ) -> io::Result<bool> {
         let parker = &self.0.parker;
-        cross::wake_queued(parker.doorbell());
-        timer::fire_due_timers();
-        let mut is_idle = false;
-        for _ in 0..YIELDS_PER_ITERATION_MAX {
-            let polls = executor::poll_count();
-            executor::yield_now().await;
-            is_idle = executor::poll_count() == polls;
-            if busy || is_idle || parker.is_notified() {
-                break;
+        let (mut deadline, mut has_completed) = (None, false);
+        let entered = loop {
+            let may_sleep = self.run_tasks(busy).await && {
+                parker.arm();
+                !has_work() && !parker.doorbell().has_task_wakes()
+            };
+            if has_completed && !may_sleep && !self.has_unsubmitted_ops() {
+                break Ok(true);
             }
-        }
-        let mut sleep = None;
-        if is_idle && !busy && !parker.is_notified() {
-            parker.arm();
-            if !has_work() && !parker.doorbell().has_task_wakes() {
-                sleep = Some(timer::time_until_next_deadline().map_or(limit, |due| due.min(limit)));
+            let sleep = may_sleep.then(|| {
+                let now = Instant::now();
+                let left = *deadline.get_or_insert(now + limit) - now;
+                timer::time_until_next_deadline().map_or(left, |due| due.min(left))
+            });
+            match self.enter(completions, sleep) {
+                Ok(Completed::ForTasks) if sleep.is_some_and(|sleep| !sleep.is_zero()) => {
+                    has_completed = true;
+                    parker.disarm();
+                }
+                other => {
+                    break other.map(|completed| has_completed || completed != Completed::Nothing);
+                }
             }
-        }
-        let entered = self.enter(completions, sleep);
+        };
         parker.disarm();
         parker.start_iteration();
         entered
+    }
+
+    /// Runs the executor's other tasks. Returns whether the core is idle afterwards.
+    async fn run_tasks(&self, busy: bool) -> bool {
+        let parker = &self.0.parker;
+        cross::wake_queued(parker.doorbell());
+        timer::fire_due_timers();
+        for _ in 0..YIELDS_PER_ITERATION_MAX {
+            let polls = executor::poll_count();
+            executor::yield_now().await;
+            if busy || parker.is_notified() {
+                return false;
+            }
+            if executor::poll_count() == polls {
+                return true;
+            }
+        }
+        false
     }
 
     /// Submits the queued operations, then runs the pending synchronous disk writes ([`blocking`]), which block the
@@ -214,26 +247,28 @@ impl Ring {
         Ok(any)
     }
 
-    /// Submits the queued operations and collects completions, waiting up to `sleep` for one. Returns whether anything
-    /// completed.
+    /// Submits the queued operations and collects completions, waiting up to `sleep` for one.
     fn enter(
         &self,
         completions: &mut Vec<Completion>,
         sleep: Option<Duration>,
-    ) -> io::Result<bool> {
+    ) -> io::Result<Completed> {
         let mut driver = self.0.driver.borrow_mut();
         self.push_unsubmitted(&mut driver);
         // Do not sleep while operations are still unsubmitted, for example because the submission queue was full: they
         // cannot complete and wake the core.
         let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_unsubmitted_ops());
-        let (mut any, mut arrivals) = (false, 0);
+        let (mut completed, mut arrivals) = (Completed::Nothing, 0);
         let on_event = |event: Event| {
             match (to_completion(event), event.tag & TAG_TYPE_MASK) {
                 (Some(completion), _) => completions.push(completion),
                 (None, TAG_FILE | TAG_AWAITED_OP) => self.complete_operation(event),
                 (None, _) => {}
             }
-            any = true;
+            completed = completed.max(match event.tag & TAG_TYPE_MASK {
+                TAG_AWAITED_OP => Completed::ForTasks,
+                _ => Completed::ForEventLoop,
+            });
             arrivals += u32::from(event.tag & TAG_TYPE_MASK != TAG_SEND);
         };
         match &mut *driver {
@@ -241,7 +276,7 @@ impl Ring {
             Driver::Epoll(epoll) => epoll.enter(sleep, &self.0.busy_poller, on_event)?,
         }
         self.0.busy_poller.record_events(arrivals);
-        Ok(any)
+        Ok(completed)
     }
 
     /// Number of awaited operations that are in flight or whose result was not taken yet.
