@@ -73,6 +73,11 @@ pub fn moving_average(average: Duration, sample: Duration) -> Duration {
     }
 }
 
+/// As [`moving_average`], for a round trip that is sampled rarely: one fast sample ends the memory of a slow period.
+pub fn round_trip_average(average: Duration, sample: Duration) -> Duration {
+    moving_average(average, sample).min(sample * 2)
+}
+
 /// Microseconds since the Unix epoch.
 pub fn now_us() -> u64 {
     SystemTime::now()

@@ -40,7 +40,7 @@ pub const READ_INDEX_FALLBACK_ROUND_TRIPS: u32 = 4;
 /// the nearest voters. The voter may run an older release, which closes the connection on such a request.
 pub const READ_INDEX_VOTER_BACKOFF_MS: u64 = 10_000;
 
-/// How often a follower measures the other voters that its reads do not query, so that it knows the nearest live ones.
+/// How often a follower measures the ways to confirm its leader that its reads do not use, so that it knows the fastest.
 pub const READ_INDEX_VOTER_PROBE_MS: u64 = 1000;
 
 /// How long a voter promises to hold its next vote, for `read-lease`: this many round trips to a quorum, within the

@@ -8,13 +8,14 @@
 //! is valid only once those voters have confirmed the leader.
 
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::error::Unavailable;
+use crate::base::limits::READ_INDEX_VOTER_PROBE_MS;
 use crate::base::payload::Payload;
 use crate::catalog::Feature;
 use crate::node::order::read_index::ReadIndex;
@@ -43,6 +44,13 @@ pub struct ReceivedReadIndex {
     pub count: u64,
 }
 
+/// How long a request without voters takes. A follower queries no voter that is slower than that.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PlainRequestTime {
+    average: Duration,
+    sampled_at: Option<Instant>,
+}
+
 struct Response {
     index: u64,
     leader_ms: Option<u64>,
@@ -62,7 +70,25 @@ impl Rpc {
             crate::raft::probe::observe_read_index(term, index).await;
             found
         };
-        self.sequencer.on_read_round_done(round, read.await);
+        let read = read.await;
+        self.sequencer.on_read_round_done(round, read);
+        if read.is_some() {
+            self.sample_plain_request().await;
+        }
+    }
+
+    /// Keeps [`PlainRequestTime`] current while all reads query voters.
+    async fn sample_plain_request(&self) {
+        let (status, mut time) = (self.group.status(), self.plain_request_time.get());
+        let interval = Duration::from_millis(READ_INDEX_VOTER_PROBE_MS);
+        if status.is_leader || time.sampled_at.is_some_and(|at| at.elapsed() < interval) {
+            return;
+        }
+        time.sampled_at = Some(Instant::now());
+        self.plain_request_time.set(time);
+        if let Some(leader) = status.leader.and_then(|id| self.group.address_of(id)) {
+            self.ask_leader(&leader, &[], || SlotFilter::EMPTY).await;
+        }
     }
 
     /// Returns an index that covers every write acknowledged so far, or `None` if no leader confirms one.
@@ -85,7 +111,8 @@ impl Rpc {
         }
         let leader = self.group.address_of(raft_status.leader?)?;
         let is_supported = Feature::ParallelConfirmation.is_in(self.transport.cluster_version());
-        let queries = is_supported.then(|| self.group.query_voters()).flatten();
+        let query = || (self.group).query_voters(self.plain_request_time.get().average);
+        let queries = is_supported.then(query).flatten();
         let voters = queries.as_ref().map_or(&[][..], |queries| &queries.voters);
         let mut response = self.ask_leader(&leader, voters, &slots).await?;
         #[cfg(feature = "sim")]
@@ -131,6 +158,12 @@ impl Rpc {
         let response = self.transport.call(leader, request.freeze()).await.ok()?;
         let mut response = parse_ok(&response)?;
         let (index, leader_ms) = (response.read_u64()?, response.read_u64());
+        if voters.is_empty() {
+            self.plain_request_time.update(|time| PlainRequestTime {
+                average: clock::round_trip_average(time.average, sent.elapsed()),
+                sampled_at: Some(Instant::now()),
+            });
+        }
         // Ignore the time if the term has changed: a deposed leader's clock reading must not overwrite its successor's.
         if let Some(leader_ms) = leader_ms
             && self.group.status().term == term

@@ -69,7 +69,7 @@ use super::acks::AckWaiters;
 use super::checkpoint_turn::CheckpointTurn;
 use super::digests::DigestPeers;
 use super::info_requests::InfoRequests;
-use super::read_index::ReceivedReadIndex;
+use super::read_index::{PlainRequestTime, ReceivedReadIndex};
 use super::settle::SentCall;
 
 pub(super) const NOT_LEADER: u8 = STATUS_REFUSED;
@@ -107,6 +107,7 @@ pub struct Rpc {
     /// The `cluster-version-max` setting, limited to what this build supports.
     pub version_max: Cell<u16>,
     pub last_read_index: Cell<ReceivedReadIndex>,
+    pub plain_request_time: Cell<PlainRequestTime>,
     /// Committed entries reach this node late or not at all; see `raft_core/outages.rs`.
     pub misses_entries: Cell<bool>,
     /// The long scripts of this node.

@@ -392,6 +392,7 @@ fn new_rpc(
         leaving_learners: RefCell::default(),
         accepted_calls: AcceptedCalls::default(),
         last_read_index: Cell::default(),
+        plain_request_time: Cell::default(),
         misses_entries: Cell::new(false),
         info_requests: InfoRequests::default(),
         version_max: Cell::new(version::FIRST),

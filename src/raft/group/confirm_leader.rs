@@ -20,7 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use openraft::{AsyncRuntime, ReadPolicy};
 
-use crate::base::clock::moving_average;
+use crate::base::clock::round_trip_average;
 use crate::base::limits::{
     READ_INDEX_FALLBACK_MS_MIN, READ_INDEX_FALLBACK_ROUND_TRIPS, READ_INDEX_VOTER_BACKOFF_MS,
     READ_INDEX_VOTER_PROBE_MS, SYNC_NOTICE_PAUSE_MS,
@@ -112,8 +112,10 @@ impl VoterClient {
         let response = Glommio::timeout(timeout, request).await;
         let mut stats = self.stats.borrow_mut();
         let voter = stats.entry(id).or_default();
-        voter.round_trip = moving_average(voter.round_trip, started.elapsed());
         voter.failed_at = matches!(response, Ok(Err(_))).then_some(started);
+        if voter.failed_at.is_none() {
+            voter.round_trip = round_trip_average(voter.round_trip, started.elapsed());
+        }
         voter.confirmed_at = matches!(response, Ok(Ok(true))).then_some(started);
         voter.confirmed_at.is_some()
     }
@@ -232,11 +234,12 @@ impl VoterClient {
     }
 
     /// As [`nearest_voters`](Self::nearest_voters), for a follower, which gets no heartbeat responses. It chooses among
-    /// the voters that have confirmed its last request, and probes the others apart from any read.
+    /// the voters that have confirmed its last request and are within `round_trip_max`, and probes the others apart from
+    /// any read.
     fn nearest_confirming_voters(
         self: &Rc<Self>,
         mut voters: Vec<u64>,
-        count: usize,
+        (count, round_trip_max): (usize, Duration),
         (vote, probe_timeout): (Vote, Duration),
     ) -> Option<(Vec<u64>, Duration)> {
         let (mut stats, now) = (self.stats.borrow_mut(), Instant::now());
@@ -245,7 +248,8 @@ impl VoterClient {
         let interval = Duration::from_millis(READ_INDEX_VOTER_PROBE_MS);
         for id in voters {
             let voter = stats.entry(id).or_default();
-            if voter.confirmed_at.is_some() && chosen.len() < count {
+            let is_usable = voter.confirmed_at.is_some() && voter.round_trip <= round_trip_max;
+            if is_usable && chosen.len() < count {
                 chosen.push(id);
                 slowest = voter.round_trip;
             } else if voter.queried_at.is_none_or(|at| now - at >= interval) {
@@ -311,9 +315,9 @@ impl Group {
     }
 
     /// On a follower or learner that is about to request a read index: asks as many voters for their vote as a quorum
-    /// needs besides this node and its leader. `None` if it needs none, or too few are known to respond. All members
-    /// must support cluster version 4.
-    pub fn query_voters(&self) -> Option<VoterQueries> {
+    /// needs besides this node and its leader. `None` if it needs none, or too few are known to respond within
+    /// `round_trip_max`. All members must support cluster version 4.
+    pub fn query_voters(&self, round_trip_max: Duration) -> Option<VoterQueries> {
         let (vote, members) = (self.voter_client.vote.get()?, self.current_membership());
         let is_known = |id: &u64| *id == self.node_id() || *id == vote.leader_id.node_id;
         let quorum = members.voter_ids().count() / 2 + 1;
@@ -323,7 +327,8 @@ impl Group {
         }
         let others = Vec::from_iter(members.voter_ids().filter(|id| !is_known(id)));
         let (client, timeout_max) = (self.voter_client.clone(), self.lease() / 2);
-        let nearest = client.nearest_confirming_voters(others, missing, (vote, timeout_max))?;
+        let wanted = (missing, round_trip_max);
+        let nearest = client.nearest_confirming_voters(others, wanted, (vote, timeout_max))?;
         let voters = nearest.0.clone();
         let task =
             Glommio::spawn(async move { client.confirm_all(nearest, vote, timeout_max).await });

@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::base::clock::{boot_ns, moving_average};
+use crate::base::clock::{boot_ns, round_trip_average};
 use crate::base::limits::{
     LEASE_IDLE_MS, LEASE_PROMISE_MS_MAX, LEASE_PROMISE_MS_MIN, LEASE_PROMISE_ROUND_TRIPS,
     LEASE_USABLE_PERCENT,
@@ -44,8 +44,11 @@ fn promise_and_interval(round_trip: Duration, election_timeout: Duration) -> (Du
     // A longer promise would make the candidate's election time out.
     let wanted = (round_trip * LEASE_PROMISE_ROUND_TRIPS).min(election_timeout);
     let promise = wanted.clamp(PROMISE_MIN, PROMISE_MAX);
-    let interval = usable_part(promise).saturating_sub(round_trip) / 2;
-    (promise, interval.max(PROMISE_MIN / 6))
+    match usable_part(promise).checked_sub(round_trip) {
+        Some(slack) => (promise, (slack / 2).max(PROMISE_MIN / 6)),
+        // The lease would end before it is granted, so the requests only measure the round trip.
+        None => (promise, promise),
+    }
 }
 
 impl Group {
@@ -136,9 +139,11 @@ impl Group {
         if matches!(has_quorum, Ok(Some(()))) && self.lease_holder_vote() == Some(vote) {
             let usable_ns = usable_part(promise).as_nanos() as u64;
             self.read_lease.extend(sent_ns + usable_ns);
+        }
+        if !matches!(has_quorum, Ok(None)) {
             let elapsed = Duration::from_nanos(boot_ns() - sent_ns);
             let round_trip = &self.vote_state.lease_renewal.round_trip;
-            round_trip.update(|average| moving_average(average, elapsed));
+            round_trip.update(|average| round_trip_average(average, elapsed));
         }
     }
 }
@@ -160,5 +165,11 @@ mod tests {
             assert_eq!(promise, ms(expected));
             assert!(ms(round_trip) + 2 * interval <= usable_part(promise));
         }
+    }
+
+    #[test]
+    fn a_quorum_too_distant_for_a_lease_is_asked_rarely() {
+        let (promise, interval) = promise_and_interval(PROMISE_MAX, PROMISE_MAX);
+        assert_eq!((promise, interval), (PROMISE_MAX, PROMISE_MAX));
     }
 }

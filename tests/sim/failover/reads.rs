@@ -22,6 +22,8 @@ pub(super) const ROUND_TRIP_MS: u64 = 60;
 pub(super) enum Test {
     /// On distant nodes, clients read beside other clients' reads and writes.
     RoundTrips,
+    /// A follower's links to the other followers are slow for a while.
+    SlowLinks,
     /// On distant nodes, a key is renewed just before it expires, while all nodes read it.
     RenewedExpiry,
     /// The leader is killed while it serves reads.
@@ -45,6 +47,7 @@ impl Test {
         let (leader, followers) = (&stage.leader, &stage.followers);
         match self {
             Test::RoundTrips => return count_round_trips(stage, has_lease).await,
+            Test::SlowLinks => return read_over_slow_links(stage).await,
             Test::RenewedExpiry => return renew_before_expiry(stage).await,
             Test::SlowApply => return read_behind_follower(stage).await,
             Test::Kill => {
@@ -218,6 +221,30 @@ async fn count_round_trips(stage: &Stage, has_lease: bool) -> Result<(), String>
     Ok(())
 }
 
+async fn read_over_slow_links(stage: &Stage) -> Result<(), String> {
+    make_all_distant(stage);
+    // The averages of each voter's round trip need many reads to adapt.
+    let settled_median = async |machine| {
+        for _ in 0..4 {
+            median_round_trips(stage, machine, "GET key").await?;
+        }
+        median_round_trips(stage, machine, "GET key").await
+    };
+    settled_median(&stage.leader).await?;
+    let reader = &stage.followers[0];
+    for (round_trip_ms, limit) in [(2 * ROUND_TRIP_MS + 24, 2.2), (ROUND_TRIP_MS, 1.25)] {
+        for other in &stage.followers[1..] {
+            set_delay(reader, other, round_trip_ms / 2);
+            set_delay(other, reader, round_trip_ms / 2);
+        }
+        let median = settled_median(reader).await?;
+        if median > limit {
+            return Err(format!("{median:.2} round trips, at {round_trip_ms} ms"));
+        }
+    }
+    Ok(())
+}
+
 /// Once a read has found a key expired, no later request may find it.
 async fn renew_before_expiry(stage: &Stage) -> Result<(), String> {
     make_all_distant(stage);
@@ -271,6 +298,11 @@ fn a_read_takes_one_round_trip_beside_other_clients_and_none_under_a_lease() {
     for (voters, has_lease) in MODES {
         expect(Test::RoundTrips.with(voters, has_lease), 1, |_| true);
     }
+}
+
+#[test]
+fn a_follower_of_five_confirms_its_leader_the_faster_way() {
+    expect(Test::SlowLinks.with(5, false), 1, |_| true);
 }
 
 #[test]
