@@ -631,7 +631,10 @@ impl SequencerState {
                 self.on_proposal_failed(tag, &reason);
                 break;
             }
-            if let Some(round_trip) = self.proposals.round_trip_saved_by_notice(status.role) {
+            // The leader must not refuse a write for memory that an acknowledged deletion has freed.
+            if let Some(round_trip) = self.proposals.round_trip_saved_by_notice(status.role)
+                && !self.eviction.is_memory_full()
+            {
                 group.request_sync_notice(round_trip);
             }
             proposed = true;

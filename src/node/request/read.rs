@@ -233,12 +233,9 @@ impl Engine {
                 let fresh_ms = self.freshness.as_of_ms(has_backlog);
                 fresh_ms > 0 && clock::monotonic_ms().saturating_sub(fresh_ms) <= u64::from(ms)
             }
-            Consistency::Leader => match role {
-                RaftRole::Leader { has_quorum } => {
-                    !has_quorum || self.read_lease.covers_leader_read()
-                }
-                _ => false,
-            },
+            Consistency::Leader => {
+                matches!(role, RaftRole::Leader { .. }) && self.read_lease.covers_leader_read()
+            }
             Consistency::Linearizable => false,
         }
     }

@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use futures::future::{join, try_join_all};
-use quorate::rt::sim::Bug;
+use quorate::rt::sim::{Bug, net};
 
 use super::reads::{ROUND_TRIP_MS, STALE, make_all_distant, median_round_trips, set_delay};
 use super::{Scenario, Stage, expect, expect_bug_detected};
 use crate::cluster::{ClusterSetup, Machine};
-use crate::nemesis::sleep_random_ms;
+use crate::nemesis::{cut_between, sleep_random_ms};
 use crate::reply::Reply;
 
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +21,8 @@ pub(super) enum Test {
     Visibility(&'static str),
     /// A checkpoint that the leader starts after a follower's reply contains the write.
     Save,
+    /// The leader loses its quorum before it learns that a follower has acknowledged a write.
+    NoQuorum,
     /// One follower's disk is slower than the leader's.
     SlowFollower,
     FiveVoters,
@@ -40,7 +42,11 @@ impl Test {
             Test::PowerLoss => setup.durability = "low",
             Test::FiveVoters => setup.nodes = 5,
             Test::Zones => setup.has_zones = true,
-            Test::Visibility(_) | Test::Save | Test::SlowFollower | Test::Promotion => {}
+            Test::Visibility(_)
+            | Test::Save
+            | Test::NoQuorum
+            | Test::SlowFollower
+            | Test::Promotion => {}
         }
     }
 
@@ -61,6 +67,7 @@ impl Test {
                     return Err("the checkpoint lacks an acknowledged write".to_string());
                 }
             }
+            Test::NoQuorum => read_without_quorum(stage).await?,
             Test::SlowFollower => {
                 writer.disk.sync_us_max.set(20_000);
                 set_delay(leader, &stage.followers[1], ROUND_TRIP_MS);
@@ -124,6 +131,21 @@ async fn read_after_each_write(stage: &Stage, level: &str) -> Result<(), String>
         }
     }
     Ok(())
+}
+
+async fn read_without_quorum(stage: &Stage) -> Result<(), String> {
+    stage.ask(&stage.followers[0], "SET key new").await?;
+    for follower in &stage.followers {
+        cut_between(stage.leader.number, follower.number);
+        net::reset_connections_between(stage.leader.number, follower.number);
+        stage.cluster.kill(follower);
+    }
+    sleep_random_ms(1500, 1600).await;
+    let request = "WITH CONSISTENCY leader GET key";
+    match stage.ask(&stage.leader, request).await {
+        Ok(Reply::Text(value)) if value != "new" => Err(STALE.to_string()),
+        _ => Ok(()),
+    }
 }
 
 async fn write_within_one_zone(stage: &Stage) -> Result<(), String> {
@@ -200,6 +222,11 @@ fn every_node_reads_a_write_that_a_follower_has_acknowledged() {
             "stale read",
         );
     }
+}
+
+#[test]
+fn a_leader_without_a_quorum_serves_no_value_older_than_its_notice() {
+    expect_needed(Bug::ReadIndexIgnoresNotice, Test::NoQuorum, STALE);
 }
 
 #[test]
