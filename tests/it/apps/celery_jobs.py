@@ -18,6 +18,8 @@ app.conf.broker_transport_options = {
     "visibility_timeout": 3,
     "unacked_restore_interval": 1,
     "unacked_restore_throttle": 1,
+    # A worker that loses its node while it holds this lock blocks all redelivery until it expires.
+    "unacked_mutex_expire": 3,
 }
 
 

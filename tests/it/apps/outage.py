@@ -27,6 +27,7 @@ if os.environ["SCENARIO"] == "own_node":
         "visibility_timeout": 3,
         "unacked_restore_interval": 1,
         "unacked_restore_throttle": 1,
+        "unacked_mutex_expire": 3,
     }
 
 
