@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::channel::oneshot;
 
 use crate::base::limits::{ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX, SYNC_NOTICE_BYTES_MAX};
@@ -27,7 +26,6 @@ pub struct Proposal {
     pub term: u64,
     pub responders: Vec<Rc<ForwardResponder>>,
     pub renewals: Renewals,
-    payload: Bytes,
     /// Computed when a sync notice first depends on it.
     changes_catalog: OnceCell<bool>,
     /// The followers' requests for a read index that wait for this entry to commit.
@@ -122,8 +120,7 @@ impl Proposals {
             tag,
             term: status.term,
             responders: entry.responders,
-            renewals: Renewals::new(entry.payload.clone()),
-            payload: entry.payload,
+            renewals: Renewals::new(entry.payload),
             changes_catalog: OnceCell::new(),
             read_waiters: Vec::new(),
         });
@@ -136,11 +133,11 @@ impl Proposals {
         let bytes = || {
             self.in_flight
                 .iter()
-                .map(|one| one.payload.len())
+                .map(|one| one.renewals.payload().len())
                 .sum::<usize>()
         };
         let changes_catalog = |one: &Proposal| {
-            *(one.changes_catalog).get_or_init(|| has_write_for_all_shards(&one.payload))
+            *(one.changes_catalog).get_or_init(|| has_write_for_all_shards(one.renewals.payload()))
         };
         let is_wanted = self.allows_sync_notices
             && is_forwarded

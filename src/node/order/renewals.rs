@@ -130,6 +130,10 @@ impl Renewals {
         }
     }
 
+    pub fn payload(&self) -> &[u8] {
+        &self.payload
+    }
+
     /// The entry's stamp.
     pub fn time_ms(&self) -> u64 {
         entry::time_and_seed(&self.payload).0
