@@ -10,6 +10,7 @@ pub mod duration;
 pub mod error;
 pub(crate) mod escape;
 pub mod glob;
+pub mod hint;
 pub(crate) mod key_version;
 pub mod layout;
 pub mod legacy;

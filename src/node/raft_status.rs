@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::error::Unavailable;
+use crate::base::hint::unlikely;
 
 /// Accepts proposals for this node's Raft group.
 pub trait Proposer {
@@ -92,12 +93,19 @@ impl NodeStatus {
     /// Updates the status, and returns whether it changed. On a follower, `address_of` looks up the leader's client
     /// address. Later updates repeat the lookup until it succeeds, because the leader's id may be known before its
     /// membership entry.
+    #[inline]
     pub fn update(
         &mut self,
         raft_status: RaftStatus,
         degradation: Degradation,
         address_of: impl FnOnce(u64) -> Option<Arc<str>>,
     ) -> bool {
+        let lacks_address =
+            matches!(raft_status.role, RaftRole::Follower { .. }) && self.leader_address.is_none();
+        let has_changed = (raft_status, degradation) != (self.raft, self.degraded);
+        if !unlikely(has_changed || lacks_address) {
+            return false;
+        }
         if raft_status != self.raft {
             self.leader_address = None;
         }
@@ -105,8 +113,7 @@ impl NodeStatus {
             RaftRole::Follower { leader } if self.leader_address.is_none() => address_of(leader),
             _ => None,
         };
-        let has_changed =
-            (raft_status, degradation) != (self.raft, self.degraded) || found.is_some();
+        let has_changed = has_changed || found.is_some();
         self.raft = raft_status;
         self.degraded = degradation;
         self.leader_address = found.or(self.leader_address.take());

@@ -13,6 +13,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::base::hint::unlikely;
 use crate::base::limits::{
     SLOT_CLEANUP_BURST_US_MAX, SLOT_CLEANUP_KEY_NS, SLOT_CLEANUP_STEP_KEYS,
     SLOT_CLEANUP_TIME_DIVISOR,
@@ -77,7 +78,7 @@ impl Shard {
     /// Runs one deletion step if one is due, or several if it is overdue. Returns whether any step ran.
     #[inline]
     pub fn poll_unowned_key_drop(&mut self) -> bool {
-        if self.next_key_drop_delay() != Some(Duration::ZERO) {
+        if !unlikely(self.next_key_drop_delay() == Some(Duration::ZERO)) {
             return false;
         }
         let started = Instant::now();

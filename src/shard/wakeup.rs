@@ -198,6 +198,12 @@ impl Shard {
         }
     }
 
+    /// Whether [`Shard::next_retry`] may return anything.
+    #[inline]
+    pub fn has_woken_waiters(&self) -> bool {
+        self.waiting.waiters.has_woken()
+    }
+
     /// The next command to propose for a woken waiter. The caller must submit it so that it reaches this shard again,
     /// or call [`Shard::on_retry_rejected`].
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::base::hint::unlikely;
 use crate::base::metrics::Counters;
 use crate::client::Clients;
 use crate::net::resp::encode_int;
@@ -79,6 +80,12 @@ impl PubSub {
         out.send(core, Message::Ack(ack.into()));
     }
 
+    /// Whether [`PubSub::receive_from_peers`] has anything to do.
+    #[inline]
+    pub fn has_peer_messages(&self) -> bool {
+        self.relay.as_ref().is_some_and(|relay| relay.has_work())
+    }
+
     /// On the Raft core, handles everything that the other nodes have sent. Returns their `PUBSUB` queries, which the
     /// caller must pass to all cores.
     #[inline]
@@ -110,6 +117,9 @@ impl PubSub {
     /// Sends the messages published in this event-loop iteration to the other nodes, through the Raft core.
     #[inline]
     pub fn send_to_peers(&mut self, out: &mut impl Outbox<Message>) {
+        if !unlikely(self.has_batches_for_peers()) {
+            return;
+        }
         for published in self.take_batches_for_peers().into_iter().flatten() {
             match self.core == self.raft_core {
                 true => self.relay_to_peers(self.core, published, out),
@@ -159,7 +169,7 @@ impl PubSub {
     #[inline]
     pub fn deliver(&mut self, clients: &mut impl Clients, counters: &mut Counters) -> bool {
         counters.pubsub_messages_dropped += std::mem::take(&mut self.dropped_count);
-        if self.pushes.is_empty() && self.clients_to_disconnect.is_empty() {
+        if !unlikely(!self.pushes.is_empty() || !self.clients_to_disconnect.is_empty()) {
             return false;
         }
         self.pushes.for_each(|id, message| {

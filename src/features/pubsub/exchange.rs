@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
+use crate::base::hint::unlikely;
 use crate::base::layout::Layout;
 use crate::base::limits::{
     BACKLOG_SHARE, CLEANUP_ITEMS_PER_ITERATION_MAX, PUBSUB_IN_FLIGHT_BYTES_MAX,
@@ -195,8 +196,10 @@ impl PubSub {
     }
 
     /// Removes a bounded number of closed connections' subscriptions. Returns whether more remain.
+    #[inline]
     pub fn clean_up(&mut self) -> bool {
-        self.subscriptions.clean_up(CLEANUP_ITEMS_PER_ITERATION_MAX)
+        unlikely(self.subscriptions.needs_cleanup())
+            && self.subscriptions.clean_up(CLEANUP_ITEMS_PER_ITERATION_MAX)
     }
 
     /// Whether the next iteration has messages to write or subscriptions to remove.
@@ -445,6 +448,11 @@ impl PubSub {
                 on_complete(publisher, count);
             }
         }
+    }
+
+    #[inline]
+    pub(super) fn has_batches_for_peers(&self) -> bool {
+        !self.batch_for_peers.is_empty() || !self.batch_for_non_replicas.is_empty()
     }
 
     /// Takes this iteration's batches for the other nodes, in sending order.

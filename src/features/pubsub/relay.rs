@@ -112,6 +112,7 @@ impl Relay {
         self.inbox.take()
     }
 
+    #[inline]
     pub fn has_work(&self) -> bool {
         let inbox = self.inbox.borrow();
         let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped_count > 0;

@@ -1,5 +1,6 @@
 //! Writes `CLIENT TRACKING` invalidations to one core's connections, once per event loop iteration.
 
+use crate::base::hint::unlikely;
 use crate::client::Clients;
 use crate::command::session::{Role, TrackingMode};
 use crate::net::resp::{Protocol, encode_array_header, encode_bulk, encode_int};
@@ -10,10 +11,17 @@ use super::prefixes::ChangedKeys;
 
 impl Tracking {
     /// Writes the pending invalidations to this core's connections. Returns whether there were any.
+    #[inline]
     pub fn deliver(&mut self, clients: &mut impl Clients) -> bool {
-        if !self.has_pending_invalidations() {
-            return false;
+        let has_pending = unlikely(self.has_pending_invalidations());
+        if has_pending {
+            self.deliver_pending(clients);
         }
+        has_pending
+    }
+
+    #[inline(never)]
+    fn deliver_pending(&mut self, clients: &mut impl Clients) {
         let stale = self
             .pending_invalidations
             .take(self.core)
@@ -43,7 +51,6 @@ impl Tracking {
         let redirected = self.pending_redirects.take(self.core).unwrap_or_default();
         let broken = deliver_redirected(redirected, clients);
         notify_broken_redirects(&broken, clients);
-        true
     }
 
     /// Sends the changed keys that match one prefix to the `BCAST` clients `ids`, which have registered that prefix.

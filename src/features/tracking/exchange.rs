@@ -140,7 +140,13 @@ impl Tracking {
 
     /// Does a bounded amount of cleanup: removes the `BCAST` prefixes of closed connections, and evicts keys from the
     /// tracking table while it is over its limit. Returns whether more cleanup remains.
+    #[inline]
     pub fn clean_up(&mut self) -> bool {
+        (self.prefixes.needs_cleanup() || !self.table.is_empty()) && self.clean_up_step()
+    }
+
+    #[inline(never)]
+    fn clean_up_step(&mut self) -> bool {
         let more = self.prefixes.clean_up(CLEANUP_ITEMS_PER_ITERATION_MAX);
         if !self.prefixes.flags().is_active() {
             // No client has tracking on, and one that enables it later has cached nothing, so the table is not needed.
@@ -253,6 +259,7 @@ impl Tracking {
     }
 
     /// Whether invalidations are pending for this core's connections.
+    #[inline]
     pub(super) fn has_pending_invalidations(&self) -> bool {
         self.invalidate_all
             || self

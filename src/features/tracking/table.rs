@@ -78,6 +78,11 @@ impl TrackingTable {
         Some(self.subtract_from_totals(key, readers))
     }
 
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     pub fn is_over_limit(&self, limits: TableLimits) -> bool {
         let has_too_many = limits.keys_max > 0 && self.keys.len() > limits.keys_max;
         has_too_many || self.memory_bytes > limits.bytes_max

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::base::clock;
+use crate::base::hint::unlikely;
 use crate::base::limits::{AUTH_FAILURE_DELAY_MS, AUTH_FAILURE_DELAY_MS_MAX};
 
 /// Minimum interval between log lines about failed authentication.
@@ -60,6 +61,9 @@ impl AuthThrottle {
     /// Removes a reply that is due, and returns its connection and sequence number.
     #[inline]
     pub fn pop_due(&mut self) -> Option<(u64, u32)> {
+        if !unlikely(!self.delayed_replies.is_empty()) {
+            return None;
+        }
         let due_ms = self.delayed_replies.first()?.due_ms;
         if due_ms > clock::monotonic_ms() {
             return None;

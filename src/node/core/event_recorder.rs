@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use crate::base::config::EventClass;
+use crate::base::hint::unlikely;
 use crate::command::Spec;
 use crate::command::wait_parts::ReadyKey;
 use crate::data::keyspace::{Change, Event, EventSet};
@@ -120,7 +121,7 @@ impl EventRecorder {
     #[inline]
     pub fn send_to(&mut self, raft_core: usize, out: &mut impl Outbox<ScopeMessage>) {
         for (kind, batch) in EventKind::ALL.into_iter().zip(&mut self.batches) {
-            if !batch.is_empty() {
+            if unlikely(!batch.is_empty()) {
                 let batch = std::mem::take(batch).into();
                 match &self.groups {
                     Some(groups) => groups.event_source.publish_events(kind, &batch),

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use crate::base::hint::unlikely;
 use crate::catalog::Catalog;
 use crate::client::{Client, Clients};
 use crate::command::session::Role;
@@ -27,7 +28,7 @@ impl Engine {
     #[inline]
     pub(super) fn poll_catalog(&mut self) {
         if let Some(shard) = &self.shard
-            && !Arc::ptr_eq(shard.catalog(), &self.catalog)
+            && unlikely(!Arc::ptr_eq(shard.catalog(), &self.catalog))
         {
             let (is_first, catalog) = (shard.id() == 0, shard.catalog().clone());
             if is_first && self.layout.dedicated {
@@ -151,10 +152,10 @@ impl Engine {
     #[inline]
     pub(super) fn poll_users(&mut self, clients: &mut impl Clients) {
         let is_steady = self.are_users_known && self.user_source.uses_catalog();
-        if !is_steady || !Arc::ptr_eq(users(&self.catalog), &self.users) {
+        if unlikely(!is_steady || !Arc::ptr_eq(users(&self.catalog), &self.users)) {
             self.update_users(clients);
         }
-        if self.admission.is_witness() {
+        if unlikely(self.admission.is_witness()) {
             for id in subscribers_refused_by_cluster(
                 &self.cluster_users,
                 &mut self.checked_cluster_users,
@@ -164,7 +165,7 @@ impl Engine {
                 self.disconnect(id, clients);
             }
         }
-        if !self.deferred.clients_with_changed_user.is_empty() {
+        if unlikely(!self.deferred.clients_with_changed_user.is_empty()) {
             self.recheck_blocked_clients(clients);
         }
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::hint::unlikely;
 use crate::base::slot::Placement;
 use crate::client::{Clients, WaitHandle};
 use crate::command::{decode_queued_command, placement_in_scope};
@@ -20,7 +21,7 @@ impl Engine {
     /// Submits the iteration's commands for other groups to the Raft core.
     #[inline]
     pub(super) fn submit_forwards(&mut self) {
-        if !self.outbox.routing.forwards.is_empty() {
+        if unlikely(!self.outbox.routing.forwards.is_empty()) {
             let forwards = std::mem::take(&mut self.outbox.routing.forwards);
             let is_overdue = self.overdue.is_dispatching;
             match self.raft {
@@ -73,6 +74,12 @@ impl Engine {
     /// Raft core: sends the replies of other groups to their connections' cores. Returns whether there were any.
     #[inline]
     pub(super) fn collect_forward_replies(&mut self) -> bool {
+        if !unlikely(
+            self.groups()
+                .is_some_and(|groups| groups.forwarding.has_work()),
+        ) {
+            return false;
+        }
         let groups = self.groups();
         let replies = groups
             .map(|groups| groups.forwarding.take_replies())
@@ -189,7 +196,7 @@ impl Engine {
     /// After a split, unblocks and redirects the clients that are blocked on keys that now belong to another group.
     #[inline]
     pub(super) fn redirect_moved_waiters(&mut self, clients: &mut impl Clients) {
-        if std::mem::take(&mut self.outbox.routing.slots_changed) {
+        if unlikely(std::mem::take(&mut self.outbox.routing.slots_changed)) {
             self.with_shard_and_host(clients, |shard, link| {
                 shard.unblock_clients_on_moved_slots(link)
             });
@@ -283,9 +290,11 @@ impl Engine {
             return false;
         };
         groups.waits.set_clients_paused(self.is_paused());
-        let output = groups.output.take_output();
-        let any = !output.is_empty();
-        output.into_iter().for_each(|one| self.on_group_output(one));
+        let any = unlikely(!groups.output.is_empty());
+        if any {
+            let output = groups.output.take_output();
+            output.into_iter().for_each(|one| self.on_group_output(one));
+        }
         any
     }
 
@@ -398,6 +407,9 @@ impl Engine {
     /// connections have run.
     #[inline]
     pub(super) fn restart_handed_back_waits(&mut self, clients: &mut impl Clients) {
+        if !unlikely(!self.outbox.routing.handed_back_waits.is_empty()) {
+            return;
+        }
         for wait in std::mem::take(&mut self.outbox.routing.handed_back_waits) {
             match clients.client(wait.caller.client) {
                 Some(client) if !client.blocking.is_cancelling(wait.caller.seq) => {

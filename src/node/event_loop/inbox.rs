@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::base::error::{ErrorCode, Unavailable};
+use crate::base::hint::unlikely;
 use crate::base::metrics::Stage;
 use crate::base::slot::ShardSet;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT};
@@ -39,9 +40,11 @@ impl Engine {
         did_work |= self.expire_waiters(clients);
         did_work |= self.reply_to_failed_auths(clients);
         did_work |= self.resume_applying(clients);
-        for (from, reads) in std::mem::take(&mut self.deferred.reads) {
+        if unlikely(!self.deferred.reads.is_empty()) {
             did_work = true;
-            self.run_reads(from, &reads, clients);
+            for (from, reads) in std::mem::take(&mut self.deferred.reads) {
+                self.run_reads(from, &reads, clients);
+            }
         }
         let fresh_as_of_ms = self.freshness.published_ms();
         // The bound ends the loop even if other cores keep sending.
@@ -56,7 +59,9 @@ impl Engine {
             self.metrics.counters.core_messages_received += 1;
             self.handle_message(from, message, clients);
         }
-        did_work |= self.receive_from_peers();
+        if unlikely(self.outbox.pubsub.has_peer_messages() || self.eventual.has_peer_requests()) {
+            did_work |= self.receive_from_peers();
+        }
         did_work |= self.dispatch_sequencer_output(clients);
         did_work |= self.collect_forward_replies();
         did_work |= self.collect_group_output();
@@ -74,7 +79,7 @@ impl Engine {
         self.poll_catalog();
         self.poll_users(clients);
         self.redirect_moved_waiters(clients);
-        if self.startup.is_recovering && !self.has_apply_backlog() {
+        if unlikely(self.startup.is_recovering) && !self.has_apply_backlog() {
             did_work = true;
             self.startup.is_recovering = false;
             self.outbox
@@ -85,14 +90,22 @@ impl Engine {
 
     /// Drops the state of closed connections. Returns whether there is more to do.
     fn purge_closed_clients(&mut self, clients: &mut impl Clients) -> bool {
-        for id in clients.take_closed() {
+        let closed = clients.take_closed();
+        if !closed.is_empty() {
+            self.forget_clients(closed);
+        }
+        self.outbox.pubsub.clean_up() | self.outbox.tracking.clean_up()
+    }
+
+    #[cold]
+    fn forget_clients(&mut self, ids: Vec<u64>) {
+        for id in ids {
             self.outbox.pubsub.remove_client(id);
             self.outbox.tracking.on_client_closed(id);
             if self.outbox.monitors.local_clients.contains(&id) {
                 self.outbox.remove_monitor(id);
             }
         }
-        self.outbox.pubsub.clean_up() | self.outbox.tracking.clean_up()
     }
 
     /// Raft core: handles peers' messages for pub/sub and eventually consistent databases. Returns whether there were
@@ -122,7 +135,7 @@ impl Engine {
 
     /// Runs other cores' commands on eventually consistent databases. Returns whether there were any.
     fn run_eventually_consistent_commands(&mut self, clients: &mut impl Clients) -> bool {
-        if !self.eventual.has_commands() {
+        if !unlikely(self.eventual.has_commands()) {
             return false;
         }
         self.last_log_independent_work_ms = self.now_ms;
@@ -160,7 +173,10 @@ impl Engine {
 
     /// Resumes deliveries that did not fit into the last iteration. Returns whether there were any.
     fn resume_applying(&mut self, clients: &mut impl Clients) -> bool {
-        let interrupted = self.shard.as_mut().filter(|shard| shard.is_interrupted());
+        let interrupted = self
+            .shard
+            .as_mut()
+            .filter(|shard| unlikely(shard.is_interrupted()));
         let Some(shard) = interrupted else {
             return false;
         };
@@ -176,9 +192,11 @@ impl Engine {
         };
         let sequencer = raft.sequencer.clone();
         let mut did_work = false;
-        for (from, request_id, response) in self.scatter_gather.task_responses.take() {
+        if unlikely(!self.scatter_gather.task_responses.is_empty()) {
             did_work = true;
-            self.outbox.respond(from, request_id, response);
+            for (from, request_id, response) in self.scatter_gather.task_responses.take() {
+                self.outbox.respond(from, request_id, response);
+            }
         }
         // While the shards lag, leave further deliveries in the sequencer, which tracks how much is queued.
         let is_backlogged = |engine: &Engine| {
@@ -291,12 +309,12 @@ impl Engine {
             .health
             .take_caught_up_event(raft.sequencer.position().index);
         let cores = (0..self.layout.shards).map(|shard| self.layout.core_of(shard));
-        if is_replay_done {
+        if unlikely(is_replay_done) {
             for core in cores.clone() {
                 self.outbox.send(core, Message::ReplayDelivered);
             }
         }
-        if has_caught_up {
+        if unlikely(has_caught_up) {
             for core in cores {
                 self.outbox.send(core, Message::CaughtUp);
             }
@@ -667,7 +685,11 @@ impl Engine {
     /// `is_tick`.
     #[inline]
     pub(super) fn claim_keyspace(&mut self, is_tick: bool) {
-        let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_keyspace_lent()) else {
+        let Some(shard) = self
+            .shard
+            .as_ref()
+            .filter(|shard| unlikely(shard.is_keyspace_lent()))
+        else {
             return;
         };
         let is_needed = is_tick

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::base::hint::unlikely;
 use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
 use crate::rt::{Completion, Parker, Ring, blocking, preempt};
@@ -88,7 +89,7 @@ impl<F: Frontend> CoreTask<F> {
             let iteration = event_loop.iterate(&mut io).await?;
             io.idle.record(iteration.is_busy.into());
             let (core, now_ms) = (&mut *io.core, iteration.now_ms);
-            if core.stop.load(Ordering::Relaxed) || core.engine.fatal_error().is_some() {
+            if unlikely(core.stop.load(Ordering::Relaxed) || core.engine.fatal_error().is_some()) {
                 let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_TIMEOUT_MS);
                 let has_fatal_error = core.engine.fatal_error().is_some();
                 let is_graceful = !has_fatal_error
@@ -116,7 +117,7 @@ impl<F: Frontend> CoreTask<F> {
                 if drained && (all_drained || has_fatal_error || now_ms >= until_ms) {
                     return Ok(());
                 }
-            } else if core.handoff.is_in_progress() {
+            } else if unlikely(core.handoff.is_in_progress()) {
                 let (engine, frontend) = (&mut core.engine, &mut core.frontend);
                 core.handoff.poll(engine, frontend, &core.parker);
             }

@@ -1,6 +1,7 @@
 //! The event loop's steps that settle pops; see `command/pops.rs`.
 
 use crate::base::clock;
+use crate::base::hint::unlikely;
 use crate::base::limits::{
     POP_CONFIRMATION_TIMEOUT_MS, POP_RETENTION_MS, REDELIVERY_GRACE_MS, REDELIVERY_SCAN_MS,
 };
@@ -17,7 +18,7 @@ impl Engine {
     #[inline]
     pub(super) fn put_back_undelivered_pops(&mut self) -> bool {
         let settlements = &self.outbox.pops.settlements;
-        let must_return = settlements.has_pending(Verdict::Return) && !self.is_paused();
+        let must_return = unlikely(settlements.has_pending(Verdict::Return)) && !self.is_paused();
         if must_return {
             self.submit_settlements(Verdict::Return);
         }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::base::clock;
+use crate::base::hint::unlikely;
 use crate::base::limits::DATABASES;
 use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::DirectCommands;
@@ -54,6 +55,11 @@ impl Engine {
     /// faster than it compacts it.
     #[inline]
     pub(super) fn defragment_after_commands(&mut self) {
+        // Without a memory limit, nothing depends on how soon a pass starts, so the tick does that.
+        let state = &self.deferred.defrag;
+        if state.since_ms.is_none() && !state.is_urgent && self.memory_limit_bytes() == 0 {
+            return;
+        }
         let spent = self.metrics.iteration_budget.spent();
         self.defragment(spent.clamp(DEFRAG_SLICE_PER_ITERATION, DEFRAG_SLICE_PER_TICK));
     }
@@ -164,6 +170,9 @@ impl Engine {
 
     #[inline]
     pub(super) fn resume_victim_search(&mut self) {
+        if !unlikely(self.deferred.victim_search.is_some()) {
+            return;
+        }
         if let Some(search) = self.deferred.victim_search.take() {
             self.find_victims(search);
         }
@@ -259,7 +268,7 @@ impl Engine {
     /// Proposes the removal of expired keys, one batch at a time so that requests and heartbeats run in between.
     /// Returns whether there was any work.
     pub fn poll_key_expiry(&mut self) -> bool {
-        let is_busy = self.eventual.is_enabled() && self.eventual().run_maintenance();
+        let is_busy = unlikely(self.eventual.is_enabled()) && self.eventual().run_maintenance();
         self.expire_replicated_keys() | is_busy
     }
 
@@ -273,7 +282,10 @@ impl Engine {
     }
 
     fn expire_replicated_keys(&mut self) -> bool {
-        if !self.deferred.expiry.is_due() || !self.may_expire_keys() || !self.has_capacity() {
+        if !unlikely(self.deferred.expiry.is_due())
+            || !self.may_expire_keys()
+            || !self.has_capacity()
+        {
             return false;
         }
         if self.shard.as_ref().is_some_and(Shard::is_keyspace_lent) {

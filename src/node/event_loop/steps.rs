@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::base::clock;
+use crate::base::hint::unlikely;
 use crate::base::limits::INLINE_SYNC_COOLDOWN_MS;
 use crate::base::metrics::Stage;
 use crate::client::Clients;
@@ -54,6 +55,7 @@ impl Engine {
     }
 
     /// Periodic work, about ten times a second.
+    #[cold]
     pub fn tick(&mut self) {
         allocator::run_periodic_maintenance();
         self.report_catalog_once_caught_up();
@@ -179,10 +181,10 @@ impl Engine {
         let proposed = self.raft.as_ref().is_some_and(RaftCore::flush_proposals);
         self.broadcast_status();
         // A restart is often followed at once by the next node's, which must find this node ready.
-        if self.referrals().is_some_and(|one| !one.is_serving.get()) {
+        if unlikely(self.referrals().is_some_and(|one| !one.is_serving.get())) {
             self.update_referrals();
         }
-        if self.eventual.is_enabled() {
+        if unlikely(self.eventual.is_enabled()) {
             self.eventual.flush(&mut self.outbox.mailbox);
         }
         self.claim_keyspace(false);
@@ -279,7 +281,7 @@ impl Engine {
         let Some(shard) = self
             .shard
             .as_mut()
-            .filter(|shard| shard.is_writing_snapshot())
+            .filter(|shard| unlikely(shard.is_writing_snapshot()))
         else {
             return false;
         };
@@ -302,7 +304,7 @@ impl Engine {
         let Some(shard) = self
             .shard
             .as_mut()
-            .filter(|shard| shard.is_installing_snapshot())
+            .filter(|shard| unlikely(shard.is_installing_snapshot()))
         else {
             return false;
         };

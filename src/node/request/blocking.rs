@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
+use crate::base::hint::unlikely;
 use crate::client::{Client, Clients, Flow, Request, WaitHandle};
 use crate::command::{Route, mutation};
 use crate::net::resp::{Args, Failure};
@@ -157,17 +158,19 @@ impl Engine {
     /// Removes the waiters that have disconnected or timed out. Returns whether there were any.
     pub(in crate::node) fn expire_waiters(&mut self, clients: &mut impl Clients) -> bool {
         let disconnected = clients.take_cancelled_waits();
-        for wait in &disconnected {
-            self.unblock_waiter(*wait, UnblockReason::Disconnected, clients);
+        if unlikely(!disconnected.is_empty()) {
+            for wait in &disconnected {
+                self.unblock_waiter(*wait, UnblockReason::Disconnected, clients);
+            }
         }
         // This node's data cannot tell when a key is ready.
-        if self.is_quarantined() {
+        if unlikely(self.is_quarantined()) {
             let error = Unavailable::Diverged.into();
             self.with_shard_and_host(clients, |shard, host| shard.fail_all_waits(&error, host));
         }
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
-        if is_due {
+        if unlikely(is_due) {
             self.with_shard_and_host(clients, |shard, host| shard.expire_waits(host));
         }
         is_due || !disconnected.is_empty()
@@ -181,7 +184,11 @@ impl Engine {
     }
 
     /// Resubmits the commands of the waiters that have been woken. Returns whether there were any.
+    #[inline]
     pub(in crate::node) fn resubmit_woken_waiters(&mut self, clients: &mut impl Clients) -> bool {
+        if !unlikely(self.shard.as_ref().is_some_and(Shard::has_woken_waiters)) {
+            return false;
+        }
         let mut any = false;
         // A waiter cannot time out while its retry is in flight.
         let is_paused =

@@ -4,6 +4,7 @@
 use futures::future::OptionFuture;
 
 use crate::base::config::Durability;
+use crate::base::hint::unlikely;
 use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
 use crate::catalog::Feature;
 use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, fail_now, reply_now};
@@ -102,6 +103,9 @@ impl Engine {
     /// Sends the provisional scripts again that have stopped at their first write. Returns whether it sent any.
     #[inline]
     pub(in crate::node) fn rerun_scripts(&mut self, clients: &mut impl Clients) -> bool {
+        if !unlikely(!self.outbox.scripts.reruns.borrow().is_empty()) {
+            return false;
+        }
         let mut has_sent = false;
         for id in self.outbox.scripts.reruns.take() {
             let Some(client) = clients.client(id) else {

@@ -6,6 +6,7 @@
 //! connection.
 
 use crate::base::clock;
+use crate::base::hint::unlikely;
 use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::client::{Client, Clients, Flow, Request};
 use crate::command::parse_timeout_ms;
@@ -136,6 +137,9 @@ pub(super) fn run_unblock(
 
 #[inline]
 pub(in crate::node) fn retry_deferred_unblocks(engine: &mut Engine, clients: &mut impl Clients) {
+    if !unlikely(!engine.deferred.unblocks.is_empty()) {
+        return;
+    }
     for unblock in std::mem::take(&mut engine.deferred.unblocks) {
         run_unblock(engine, unblock, clients);
     }

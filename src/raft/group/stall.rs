@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use openraft::AsyncRuntime;
 
+use crate::base::hint::unlikely;
 use crate::base::limits::DISK_STALL_MS;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LeaderId, Vote};
@@ -32,7 +33,7 @@ impl Group {
                 .and_then(|log| log.disk_full_reason())
                 .is_some()
         };
-        self.pending_io.is_blocked() && (self.is_disk_stalled() || is_full())
+        unlikely(self.pending_io.is_blocked()) && (self.is_disk_stalled() || is_full())
     }
 
     /// Checks that openraft can take a request.

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
+use crate::base::hint::unlikely;
 use crate::base::metrics::{BackupInfo, Counters};
 use crate::client::Flow;
 use crate::client::{
@@ -96,9 +97,13 @@ impl Clients for Frontends {
         }
     }
 
+    #[inline]
     fn take_cancelled_waits(&mut self) -> Vec<WaitHandle> {
         let mut waits = self.connections.take_cancelled_waits();
-        waits.append(&mut self.calls.take_cancelled_waits());
+        let of_calls = self.calls.take_cancelled_waits();
+        if unlikely(!of_calls.is_empty()) {
+            waits.extend(of_calls);
+        }
         waits
     }
 
@@ -118,6 +123,7 @@ impl Clients for Frontends {
         }
     }
 
+    #[inline]
     fn take_closed(&mut self) -> Vec<u64> {
         self.connections.take_closed()
     }
@@ -167,7 +173,7 @@ impl Frontend for Frontends {
         let resumed = self.connections.resume(ring, engine);
         if let Some(publisher) = &mut self.state_publisher
             && publisher.is_serving
-            && publisher.is_published_state_stale(engine)
+            && unlikely(publisher.is_published_state_stale(engine))
         {
             publisher.publish(engine);
         }

@@ -513,8 +513,14 @@ impl Frontend for CallSlots {
         self.has_backlog = true;
     }
 
+    #[inline]
     fn resume(&mut self, _ring: &Ring, engine: &mut Engine) -> bool {
-        if !self.is_open {
+        let has_calls = self.has_backlog
+            || self.has_resumable_session
+            || !self.standalone_calls.is_empty()
+            || !self.waiting_sessions.is_empty()
+            || self.queue.has_work();
+        if !has_calls || !self.is_open {
             return false;
         }
         if self.has_backlog || self.queue.has_work() {
@@ -531,7 +537,11 @@ impl Frontend for CallSlots {
             || (self.is_open && (self.has_resumable_session || self.queue.has_work()))
     }
 
+    #[inline]
     fn flush(&mut self, _ring: &Ring, _now_ms: u64) {
+        if self.dirty_slots.is_empty() {
+            return;
+        }
         let mut dirty = std::mem::take(&mut self.dirty_slots);
         for id in dirty.drain(..) {
             self.deliver_replies(id);

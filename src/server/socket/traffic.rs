@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::base::hint::unlikely;
 use crate::node::Engine;
 use crate::rt::{Completion, Ring};
 
@@ -136,7 +137,11 @@ impl Connections {
     }
 
     /// Restarts the stopped receives of connections that may get more input. Returns whether any was restarted.
+    #[inline]
     pub(super) fn rearm_receives(&mut self, ring: &Ring) -> bool {
+        if !unlikely(!self.to_rearm.is_empty()) {
+            return false;
+        }
         let (mut any, mut ids) = (false, std::mem::take(&mut self.to_rearm));
         // When buffers run out, the first receives take them all. So the connection that has waited longest goes first.
         ids.sort_unstable_by_key(|id| {

@@ -1,6 +1,7 @@
 //! Connections whose next request could not be dispatched yet. They queue for the next event-loop iteration, or are set
 //! aside until a `CLIENT PAUSE` ends or their blocking command gets its reply.
 
+use crate::base::hint::unlikely;
 use crate::node::Engine;
 
 use super::connection::Phase;
@@ -74,7 +75,7 @@ impl Connections {
 
     /// Moves the connections that `CLIENT PAUSE` postponed back to the waiting queue, once the pause is over.
     fn requeue_postponed(&mut self, engine: &Engine) {
-        if engine.is_paused() {
+        if !unlikely(!self.postponed.is_empty()) || engine.is_paused() {
             return;
         }
         for id in std::mem::take(&mut self.postponed) {

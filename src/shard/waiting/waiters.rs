@@ -250,6 +250,11 @@ impl Waiters {
         true
     }
 
+    #[inline]
+    pub fn has_woken(&self) -> bool {
+        !self.woken.is_empty() || !self.postponed.is_empty()
+    }
+
     /// Takes the next retry to propose, and marks it as in flight. During `CLIENT PAUSE`, a retry is taken only if the
     /// reply of a local command waits for it: that command was admitted before the pause.
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {

@@ -100,7 +100,7 @@ impl SequencerState {
     pub(super) fn deliver_reads(&mut self) {
         let index = self.applied.index();
         self.read_rounds.on_delivered(index);
-        if self.is_admission_paused() || self.is_quarantined() {
+        if self.queue.is_empty() || self.is_admission_paused() || self.is_quarantined() {
             return;
         }
         let (mut batches, mut time_ms, mut position) = (Vec::new(), 0, 0);
