@@ -26,7 +26,10 @@ pub struct CoreInstant {
 impl CoreInstant {
     pub fn now() -> CoreInstant {
         let real = Instant::now();
-        let core_time = real - timer::stall_time(real);
+        let core_time = match timer::stall_time(real) {
+            Duration::ZERO => real,
+            stalled => real - stalled,
+        };
         CoreInstant { real, core_time }
     }
 

@@ -1,6 +1,5 @@
 //! Task executors and task spawning.
 
-use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
@@ -9,9 +8,9 @@ use std::time::Duration;
 
 use glommio::{LocalExecutor, LocalExecutorBuilder};
 use io_uring::IoUring;
-use pin_project_lite::pin_project;
 
 use super::backend::Backend;
+use super::ready::CountedTask;
 use super::{cpus, local};
 
 /// The size of glommio's registered buffers. They are unused, so this is the minimum.
@@ -64,38 +63,6 @@ impl Executor {
     }
 }
 
-thread_local! {
-    static POLL_COUNT: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The number of task polls on this thread. If two calls return the same number, no task ran between them.
-pub(super) fn poll_count() -> u64 {
-    POLL_COUNT.get()
-}
-
-pin_project! {
-    /// A task whose polls are counted.
-    pub struct PollCounter<F> {
-        #[pin]
-        future: F,
-    }
-}
-
-impl<F: Future> Future for PollCounter<F> {
-    type Output = F::Output;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        POLL_COUNT.set(POLL_COUNT.get().wrapping_add(1));
-        self.project().future.poll(context)
-    }
-}
-
-/// Wraps a task so that its polls are counted. Every task needs this, because the event loop sleeps only if no other
-/// task was polled since it last yielded.
-pub fn count_polls<F: Future>(future: F) -> PollCounter<F> {
-    PollCounter { future }
-}
-
 /// Spawns a detached task in the caller's task queue. It runs until it returns or
 /// [`cancel_spawned`](super::cancel_spawned) drops it. It may be polled before this function returns, so the caller
 /// must hold no borrow that the task needs.
@@ -116,11 +83,15 @@ pub fn spawn_uncancellable(future: impl Future<Output = ()> + 'static) {
 
 /// Like [`spawn_uncancellable`], but returns a handle for the task's output.
 pub fn spawn_joinable<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
-    // Boxed, so that neither executor's task code is compiled again for each kind of future.
-    let future: Pin<Box<dyn Future<Output = T>>> = Box::pin(future);
+    spawn_boxed(Box::pin(future))
+}
+
+/// Takes a box, so that neither executor's task code is compiled again for each kind of future.
+fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> JoinHandle<T> {
+    let task = CountedTask::new(future);
     JoinHandle(match local::is_current() {
-        true => BackendTask::Local(Some(local::spawn(count_polls(future)).fallible())),
-        false => BackendTask::Glommio(glommio::spawn_local(count_polls(future)).detach()),
+        true => BackendTask::Local(Some(local::spawn(task).fallible())),
+        false => BackendTask::Glommio(glommio::spawn_local(task).detach()),
     })
 }
 

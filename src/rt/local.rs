@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::thread::{self, Thread};
+use std::time::Instant;
 
 use async_task::{Runnable, Task};
 
@@ -121,8 +122,8 @@ fn next_runnable(remote: &RemoteWakeQueue) -> Option<Runnable> {
 /// Parks the thread while no task is ready. Reached only on a thread without an I/O queue ([`Ring`](super::Ring)). On a
 /// core thread, the event-loop task is always ready, and blocks in epoll itself when it is idle.
 fn park_until_ready() {
-    match timer::time_until_next_deadline() {
-        Some(due) => thread::park_timeout(due),
+    match timer::next_deadline() {
+        Some(due) => thread::park_timeout(due - Instant::now()),
         None => thread::park(),
     }
     timer::fire_due_timers();

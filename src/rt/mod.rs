@@ -18,9 +18,8 @@
 //! - Only the thread that created a ring submits to it (SINGLE_ISSUER).
 //! - A buffer that the kernel may write to or read from is owned by the ring until its completion.
 //! - A core marks itself as parked before its final check of its queues, so any later push to one of them wakes it.
-//! - Futures that other threads wake are awaited through [`cross_thread`]. Every task goes through [`spawn`] or
-//!   [`count_polls`], which record each poll, because a core takes an iteration without polls as the sign that it is
-//!   idle.
+//! - Futures that other threads wake are awaited through [`cross_thread`]. Every task is spawned through this module,
+//!   which counts the ready ones (`ready.rs`): a core sleeps if there are none.
 //!
 //! Out of scope: protocols and file formats (`net/resp/`, `storage/log/`).
 
@@ -49,6 +48,7 @@ pub mod net;
 pub mod park;
 pub mod per_core;
 pub mod preempt;
+mod ready;
 pub mod ring;
 mod rlimits;
 #[cfg(not(feature = "sim"))]
@@ -75,7 +75,7 @@ pub use core_instant::CoreInstant;
 pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
 pub use discard::{defer_to_cores, discard, is_discarding, lower_priority};
-pub use executor::{count_polls, sleep, spawn, spawn_uncancellable, yield_now};
+pub use executor::{sleep, spawn, spawn_uncancellable, yield_now};
 pub use failpoint::failpoint;
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};

@@ -107,6 +107,7 @@ impl Parker {
     #[inline]
     pub fn notify(&self) {
         self.0.notified.set(true);
+        super::ready::resume_event_loop();
     }
 
     /// Whether [`Parker::notify`] was called during this iteration.

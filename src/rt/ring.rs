@@ -21,13 +21,13 @@ use super::driver::{
     Uring, to_io_result,
 };
 use super::park::{Doorbell, Parker};
-use super::{blocking, cross, executor, timer};
+use super::{blocking, cross, executor, ready, timer};
 
 /// The longest that the thread sleeps at a time in [`Ring::drive`].
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of yields to the executor's other tasks per event-loop iteration. Yielding several times lets tasks
-/// that wake each other all run, so that their operations are submitted together.
+/// Maximum number of yields to the executor's other tasks per event-loop iteration. Yielding again lets the operations of
+/// tasks that yield themselves be submitted together.
 const YIELDS_PER_ITERATION_MAX: usize = 4;
 
 /// Matches a completion to its socket operation. The caller chooses the value, which must fit in 56 bits.
@@ -172,7 +172,7 @@ impl Ring {
     /// completions. Returns whether anything completed.
     ///
     /// An idle core sleeps for up to `limit`, until an operation completes, a timer is due or another thread signals
-    /// its doorbell (an eventfd). It is idle if no task ran, `busy` is false, the parker was not notified, and
+    /// its doorbell (an eventfd). It is idle if no task is ready, `busy` is false, the parker was not notified, and
     /// `has_work` finds nothing in a last check of the queues. Operations that tasks await, such as those on peer
     /// connections, do not end that time unless the tasks leave work for the event loop.
     ///
@@ -192,13 +192,13 @@ impl Ring {
                 parker.arm();
                 !has_work() && !parker.doorbell().has_task_wakes()
             };
-            if has_completed && !may_sleep && !self.has_unsubmitted_ops() {
+            if has_completed && !may_sleep && !self.has_unsubmitted_output() {
                 break Ok(true);
             }
             let sleep = may_sleep.then(|| {
                 let now = Instant::now();
                 let left = *deadline.get_or_insert(now + limit) - now;
-                timer::time_until_next_deadline().map_or(left, |due| due.min(left))
+                timer::next_deadline().map_or(left, |due| left.min(due - now))
             });
             match self.enter(completions, sleep) {
                 Ok(Completed::ForTasks) if sleep.is_some_and(|sleep| !sleep.is_zero()) => {
@@ -220,13 +220,18 @@ impl Ring {
         let parker = &self.0.parker;
         cross::wake_queued(parker.doorbell());
         timer::fire_due_timers();
+        if busy || parker.is_notified() {
+            if ready::has_tasks() {
+                executor::yield_now().await;
+            }
+            return false;
+        }
         for _ in 0..YIELDS_PER_ITERATION_MAX {
-            let polls = executor::poll_count();
-            executor::yield_now().await;
-            if busy || parker.is_notified() {
+            ready::run_tasks().await;
+            if parker.is_notified() {
                 return false;
             }
-            if executor::poll_count() == polls {
+            if !ready::has_tasks() {
                 return true;
             }
         }
@@ -295,6 +300,14 @@ impl Ring {
     #[inline]
     pub fn has_unsubmitted_ops(&self) -> bool {
         !self.0.operations.borrow().unsubmitted.is_empty() || blocking::has_queued_writes()
+    }
+
+    /// As [`Ring::has_unsubmitted_ops`], without receives: nobody waits for their submission.
+    #[inline]
+    fn has_unsubmitted_output(&self) -> bool {
+        let is_output = |(op, _): &(Op, u64)| !matches!(op.action, Action::Receive(..));
+        self.0.operations.borrow().unsubmitted.iter().any(is_output)
+            || blocking::has_queued_writes()
     }
 
     /// Returns a receive buffer to the pool after its bytes were consumed.

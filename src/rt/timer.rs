@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::ring::Ring;
+use crate::base::hint::unlikely;
 use crate::base::limits::CORE_STALL_MS;
 
 /// Pending timers, keyed by deadline and a sequence number that breaks ties.
@@ -136,9 +137,16 @@ pub(super) fn fire_due_timers() {
 
 /// The total time that this core was stalled until `now`: see [`CoreInstant`](super::CoreInstant). It is monotonic, and
 /// grows no faster than real time.
+#[inline]
 pub(super) fn stall_time(now: Instant) -> Duration {
-    let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0));
-    let late = first.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
+    match next_deadline() {
+        Some(due) if unlikely(due < now) => add_stall_time(now - due),
+        _ => STALL_TIME.get().highest_reported_total,
+    }
+}
+
+/// The total stall time, given that a timer is `late`.
+fn add_stall_time(late: Duration) -> Duration {
     let late = late.saturating_sub(Duration::from_millis(CORE_STALL_MS));
     let StallTime {
         total_at_last_fire,
@@ -152,10 +160,10 @@ pub(super) fn stall_time(now: Instant) -> Duration {
     highest_reported_total
 }
 
-/// Time until the next timer is due; zero if it is overdue.
-pub(super) fn time_until_next_deadline() -> Option<Duration> {
-    let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0))?;
-    Some(first.saturating_duration_since(Instant::now()))
+/// When the next timer is due.
+#[inline]
+pub(super) fn next_deadline() -> Option<Instant> {
+    TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0))
 }
 
 #[cfg(test)]

@@ -21,6 +21,9 @@ const CQ_ENTRIES: u32 = 8192;
 /// `IORING_ENTER_GETEVENTS`: run deferred task work and post its completions.
 const GETEVENTS: u32 = 1;
 
+/// `IORING_RECVSEND_POLL_FIRST`: a receive waits for data without first trying to read. A peer's socket is usually empty.
+const POLL_FIRST: u16 = 1;
+
 /// With `MSG_WAITALL`, the kernel itself retries a partial send where it can.
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 
@@ -203,7 +206,9 @@ fn to_sqe(Op { fd, action }: Op) -> squeue::Entry {
                 .build()
         }
         Action::Connect(address, length) => opcode::Connect::new(fd, address, length).build(),
-        Action::Receive(bytes, length) => opcode::Recv::new(fd, bytes, length).build(),
+        Action::Receive(bytes, length) => opcode::Recv::new(fd, bytes, length)
+            .ioprio(POLL_FIRST)
+            .build(),
         Action::Send(bytes, length) => opcode::Send::new(fd, bytes, length)
             .flags(SEND_FLAGS)
             .build(),
