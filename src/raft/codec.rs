@@ -124,8 +124,8 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
             _ => return Err(fields.invalid_data_error()),
         };
         let node = Node {
-            addr,
-            zone,
+            addr: addr.into(),
+            zone: zone.into(),
             is_witness,
             split_target,
         };
@@ -266,8 +266,8 @@ mod tests {
     fn membership() -> Membership {
         let configs = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])];
         let node = |id| Node {
-            addr: format!("host-{id}:7000"),
-            zone: ["", "east"][id as usize % 2].to_string(),
+            addr: format!("host-{id}:7000").into(),
+            zone: ["", "east"][id as usize % 2].to_string().into(),
             is_witness: id == 4,
             split_target: (id >= 5).then_some(SplitTarget {
                 group: 8192,

@@ -61,7 +61,7 @@ impl SurvivorState {
             addresses: BTreeSet::new(),
         };
         let nodes = state.membership.nodes();
-        state.addresses = nodes.map(|(_, node)| node.addr.clone()).collect();
+        state.addresses = nodes.map(|(_, node)| node.addr.to_string()).collect();
         let mut next = log.last_purged().map_or(0, |purged| purged.index + 1);
         let end_index = log.last().map_or(0, |last| last.index + 1);
         while next < end_index {
@@ -76,7 +76,7 @@ impl SurvivorState {
                         let membership = codec::decode_membership(&record.payload)?;
                         state
                             .addresses
-                            .extend(membership.nodes().map(|(_, node)| node.addr.clone()));
+                            .extend(membership.nodes().map(|(_, node)| node.addr.to_string()));
                         // The checkpoint's membership may be newer, if the log ends before the checkpoint.
                         let known = *state.membership.log_id();
                         if known.is_none_or(|known| known < log_id) {

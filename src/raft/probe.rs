@@ -82,7 +82,7 @@ pub fn decode_members(record: &Record) -> Option<MembershipEntry> {
     let address = |id| Some(membership.get_node(id)?.addr.clone());
     let sets = membership.get_joint_config().iter();
     let nodes = membership.nodes();
-    let leaving = nodes.filter_map(|(_, node)| Some((node.addr.clone(), node.split_target?)));
+    let leaving = nodes.filter_map(|(_, node)| Some((node.addr.to_string(), node.split_target?)));
     Some(MembershipEntry {
         voters: sets
             .map(|ids| ids.iter().filter_map(address).collect())

@@ -5,6 +5,7 @@ use std::any::Any;
 use std::fmt;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
@@ -42,11 +43,12 @@ pub(super) const KIND_LAST_FRAGMENT: u8 = 32;
 /// The record kind of a proposal on a witness (a voter that stores no data): the log id without the payload.
 pub(super) const KIND_ID_ONLY: u8 = 52;
 
-/// A node's record in a membership: a [`Member`] without the id.
+/// A node's record in a membership: a [`Member`] without the id. A follower's openraft clones its leader's record several
+/// times for each append.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Node {
-    pub addr: String,
-    pub zone: String,
+    pub addr: Arc<str>,
+    pub zone: Arc<str>,
     pub is_witness: bool,
     /// While the Raft group is being split in two, the new group that this learner moves to; see `group/split.rs`.
     pub split_target: Option<super::lineage::SplitTarget>,
@@ -57,8 +59,8 @@ impl Node {
     pub(super) fn to_member(&self, id: u64) -> Member {
         Member {
             id,
-            address: self.addr.clone(),
-            zone: self.zone.clone(),
+            address: self.addr.to_string(),
+            zone: self.zone.to_string(),
             is_witness: self.is_witness,
         }
     }
@@ -67,8 +69,8 @@ impl Node {
 impl From<&Member> for Node {
     fn from(member: &Member) -> Self {
         Node {
-            addr: member.address.clone(),
-            zone: member.zone.clone(),
+            addr: member.address.as_str().into(),
+            zone: member.zone.as_str().into(),
             is_witness: member.is_witness,
             split_target: None,
         }
@@ -309,7 +311,7 @@ pub(super) fn not_leader_error(forward: &ForwardToLeader<TypeConfig>) -> Unavail
     match (&forward.reason, forward.leader_id, &forward.leader_node) {
         (ForwardReason::NotLeader, Some(leader), Some(node)) => Unavailable::NotLeader {
             leader,
-            address: node.addr.clone(),
+            address: node.addr.to_string(),
         },
         _ => Unavailable::NoLeader,
     }

@@ -22,7 +22,7 @@ use crate::node::order::read_index::ReadIndex;
 use crate::node::order::renewals::SlotFilter;
 use crate::node::raft_status::RaftRole;
 use crate::raft::response::{OK, error, parse_ok};
-use crate::raft::{CurrentVote, PeerCall};
+use crate::raft::{CurrentVote, GroupStatus, PeerCall};
 use crate::rt;
 
 use super::rpc::{NOT_LEADER, Rpc};
@@ -72,7 +72,7 @@ impl Rpc {
         };
         let read = read.await;
         self.sequencer.on_read_round_done(round, read);
-        if read.is_some() {
+        if read.is_some_and(|read| read.leader_ms.is_some()) {
             self.sample_plain_request().await;
         }
     }
@@ -106,9 +106,17 @@ impl Rpc {
             return None;
         }
         let raft_status = self.group.status();
-        if raft_status.is_leader {
-            return Some(ReadIndex::local(self.leader_read_index(None).await.ok()?));
+        match raft_status.is_leader {
+            true => Some(ReadIndex::local(self.leader_read_index(None).await.ok()?)),
+            false => self.request_from_leader(raft_status, slots).await,
         }
+    }
+
+    async fn request_from_leader(
+        &self,
+        raft_status: GroupStatus,
+        slots: impl Fn() -> SlotFilter,
+    ) -> Option<ReadIndex> {
         let leader = self.group.address_of(raft_status.leader?)?;
         let is_supported = Feature::ParallelConfirmation.is_in(self.transport.cluster_version());
         let query = || (self.group).query_voters(self.plain_request_time.get().average);

@@ -130,6 +130,9 @@ impl VoterClient {
         let timeout = (round_trip * READ_INDEX_FALLBACK_ROUND_TRIPS)
             .max(Duration::from_millis(READ_INDEX_FALLBACK_MS_MIN))
             .min(timeout_max);
+        if let [voter] = voters[..] {
+            return self.confirm(voter, vote, timeout).await;
+        }
         let requests = voters.iter().map(|id| self.confirm(*id, vote, timeout));
         join_all(requests).await.into_iter().all(|follows| follows)
     }

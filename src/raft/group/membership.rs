@@ -124,7 +124,7 @@ impl Group {
         let _guard = self.start_membership_change().await?;
         let members = self.current_membership();
         match members.get_node(&member.id) {
-            Some(known) if known.addr == member.address => {
+            Some(known) if *known.addr == member.address => {
                 return self.wait_membership_committed(&members).await;
             }
             Some(known) => return invalid(format!("node {} is at {}", member.id, known.addr)),
@@ -481,6 +481,6 @@ fn check_address_free(
 /// The id of any other member recorded at `member`'s address.
 fn other_member_at_address(members: &StoredMembership, member: &Member) -> Option<u64> {
     let mut others = members.nodes().filter(|(id, _)| **id != member.id);
-    let found = others.find(|(_, node)| node.addr == member.address);
+    let found = others.find(|(_, node)| *node.addr == member.address);
     found.map(|(id, _)| *id)
 }

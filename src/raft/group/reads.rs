@@ -242,10 +242,9 @@ impl Group {
     /// # Errors
     /// If the group stopped first.
     pub(super) async fn sleep_until(&self, deadline: Instant) -> Result<(), Unavailable> {
-        let mut server = self.raft.server_metrics();
-        let stopped = async { while server.changed().await.is_ok() {} };
-        match Glommio::with_deadline(deadline, stopped).await {
-            Ok(()) => Err(self.stop_reason()),
+        let server = self.raft.server_metrics();
+        match Glommio::with_deadline(deadline, server.wait_for(|_| false)).await {
+            Ok(_stopped) => Err(self.stop_reason()),
             Err(_elapsed) => Ok(()),
         }
     }

@@ -114,7 +114,9 @@ impl Group {
             let is_other = **id != local_id && voters.contains(id);
             is_other && voters.contains(&local_id)
         });
-        others.map(|(id, node)| (*id, node.addr.clone())).collect()
+        others
+            .map(|(id, node)| (*id, node.addr.to_string()))
+            .collect()
     }
 
     /// The group's current state. Copies the membership, so not for hot paths.

@@ -109,7 +109,7 @@ impl Group {
         let own_zone = members.get_node(&id).map_or("", |node| &node.zone);
         let zones = || {
             voters()
-                .map(|(_, node)| &node.zone)
+                .map(|(_, node)| &*node.zone)
                 .filter(|zone| !zone.is_empty())
         };
         let needs_other_zone = zones().filter(|zone| *zone == own_zone).count() > 1

@@ -31,7 +31,6 @@ impl Group {
         let mut server = self.raft.server_metrics();
         let mut handled = None;
         loop {
-            // A follower's metrics also change with every append, which needs no reaction.
             let current = Some(roles(&server.borrow_watched()));
             let is_joint = self.is_in_committed_joint_configuration();
             if current != handled || is_joint {
@@ -41,7 +40,10 @@ impl Group {
             // Poll as well: no metric signals that the change which began a joint configuration was abandoned.
             let changed = match is_joint {
                 true => Glommio::timeout(self.lease(), server.changed()).await,
-                false => Ok(server.changed().await),
+                // A follower's metrics also change with every append, which needs no reaction.
+                false => Ok(server
+                    .wait_for(move |now| Some(roles(now)) != handled)
+                    .await),
             };
             if let Ok(Err(_closed)) = changed {
                 break;
@@ -59,7 +61,7 @@ impl Group {
         self.vote_state
             .in_sync
             .set_members(members.nodes().map(|(_, node)| node));
-        addresses.replace(members.nodes().map(|(id, node)| (*id, node.addr.as_str())));
+        addresses.replace(members.nodes().map(|(id, node)| (*id, &*node.addr)));
         self.update_candidacy();
         self.fork_when_committed();
         // A group's only member needs no heartbeat timer, and sleeps while it is idle.

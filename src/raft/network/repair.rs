@@ -231,7 +231,10 @@ impl TransportState {
         drop(route);
         let transport = Transport(self.clone());
         for (id, address) in voter_peers(self) {
-            let voter = Peer { id, address };
+            let voter = Peer {
+                id,
+                address: address.as_str().into(),
+            };
             if transport.can_replicate_to(&voter) {
                 transport.queue_probe(&voter);
             }

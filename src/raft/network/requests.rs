@@ -36,7 +36,7 @@ impl Transport {
         to: &Peer,
         class: ConnectionClass,
     ) -> Result<LinkTarget, CallError> {
-        let address = to.address.parse().map_err(CallError::NotSent)?;
+        let address = to.address.parsed().map_err(CallError::NotSent)?;
         let id = to.id;
         Ok(LinkTarget { id, address, class })
     }

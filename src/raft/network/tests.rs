@@ -133,7 +133,7 @@ impl Node {
     fn peer(&self) -> Peer {
         Peer {
             id: self.transport.0.local.node_id,
-            address: self.address().to_string(),
+            address: self.address().to_string().as_str().into(),
         }
     }
 

@@ -84,7 +84,7 @@ pub(super) struct TransportState {
     listen_address: SocketAddr,
     /// The wildcard address of the other IP version. Cleared once binding it has been attempted.
     dual_stack_address: Cell<Option<SocketAddr>>,
-    pub links: RefCell<HashMap<LinkTarget, Rc<Link>>>,
+    pub links: RefCell<HashMap<LinkTarget, Rc<Link>, foldhash::fast::RandomState>>,
     pub repair: RepairState,
     pub handlers: RefCell<Option<RequestHandlers>>,
     /// Handles calls on a node without a running Raft group.

@@ -38,7 +38,7 @@ use super::types::{AppendResponse, LeaderId, LogId, Membership, Node, TypeConfig
 use pipeline::Pipeline;
 
 pub(super) use acks::{AckTracker, SendWatermark};
-pub(super) use addresses::MemberAddresses;
+pub(super) use addresses::{MemberAddresses, PeerAddress};
 pub(super) use in_sync::InSyncVoters;
 
 /// A checkpoint's metadata and content, as sent to a peer.
@@ -152,14 +152,15 @@ pub(super) trait RaftTransport {
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub id: u64,
-    pub address: String,
+    pub address: PeerAddress,
 }
 
 impl Peer {
     fn no_transport_error<T: 'static>(&self) -> RpcFuture<T> {
         let text = format!(
             "node {} at {}: this node has no transport",
-            self.id, self.address
+            self.id,
+            self.address.as_str()
         );
         Box::pin(async { Err(io::Error::new(io::ErrorKind::NotConnected, text)) })
     }
@@ -197,7 +198,7 @@ impl RaftNetworkFactory<TypeConfig> for ClientFactory {
             heartbeat_timeout: self.heartbeat_timeout,
             initial_peer: Peer {
                 id: target,
-                address: node.addr.clone(),
+                address: PeerAddress::from(&*node.addr),
             },
         }
     }

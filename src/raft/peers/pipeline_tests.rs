@@ -79,7 +79,7 @@ fn setup() -> (
     let (requests, input) = unbounded();
     let to = Peer {
         id: 2,
-        address: String::new(),
+        address: "".into(),
     };
     let context = PeerContext {
         peers: peers.clone(),

@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, Ref, RefCell};
 use std::future::poll_fn;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 
 use openraft_rt::watch::{RecvError, SendError};
@@ -17,6 +17,13 @@ struct Channel<T> {
     sender_count: Cell<usize>,
     receiver_count: Cell<usize>,
     wakers: RefCell<Vec<Waker>>,
+    /// The tasks in [`Receiver::wait_for`].
+    conditions: RefCell<Vec<Weak<Condition<T>>>>,
+}
+
+struct Condition<T> {
+    is_met: Box<dyn Fn(&T) -> bool>,
+    waker: Cell<Option<Waker>>,
 }
 
 impl<T> Channel<T> {
@@ -35,9 +42,21 @@ impl<T> Channel<T> {
         }
     }
 
+    /// Wakes the tasks whose conditions are `selected`. Waking only queues a task.
+    fn wake_conditions(&self, selected: impl Fn(&Condition<T>) -> bool) {
+        for condition in self.conditions.borrow().iter().filter_map(Weak::upgrade) {
+            if selected(&condition)
+                && let Some(waker) = condition.waker.take()
+            {
+                waker.wake();
+            }
+        }
+    }
+
     fn notify_changed(&self) {
         self.version.set(self.version.get() + 1);
         self.wake_all();
+        self.wake_conditions(|condition| (condition.is_met)(&self.value.borrow()));
     }
 }
 
@@ -61,6 +80,7 @@ impl openraft_rt::Watch for Watch {
             sender_count: Cell::new(1),
             receiver_count: Cell::new(1),
             wakers: RefCell::new(Vec::new()),
+            conditions: RefCell::new(Vec::new()),
         });
         (
             Sender(channel.clone()),
@@ -120,6 +140,7 @@ impl<T> Drop for Sender<T> {
         self.0.sender_count.set(left);
         if left == 0 {
             self.0.wake_all();
+            self.0.wake_conditions(|_| true);
         }
     }
 }
@@ -151,6 +172,36 @@ impl<T> openraft_rt::WatchReceiver<Watch, T> for Receiver<T> {
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
         self.seen_version = self.channel.version.get();
         self.channel.value.borrow()
+    }
+}
+
+impl<T> Receiver<T> {
+    /// Waits until the value meets a condition. The sender tests it, so other changes do not wake the task.
+    ///
+    /// # Errors
+    /// If all senders are dropped first.
+    pub(in crate::raft) async fn wait_for(
+        &self,
+        is_met: impl Fn(&T) -> bool + 'static,
+    ) -> Result<(), RecvError> {
+        let condition = Rc::new(Condition {
+            is_met: Box::new(is_met),
+            waker: Cell::new(None),
+        });
+        let conditions = &self.channel.conditions;
+        conditions.borrow_mut().retain(|one| one.strong_count() > 0);
+        conditions.borrow_mut().push(Rc::downgrade(&condition));
+        poll_fn(|context| {
+            if (condition.is_met)(&self.channel.value.borrow()) {
+                return Poll::Ready(Ok(()));
+            }
+            if self.channel.sender_count.get() == 0 {
+                return Poll::Ready(Err(RecvError(())));
+            }
+            condition.waker.set(Some(context.waker().clone()));
+            Poll::Pending
+        })
+        .await
     }
 }
 

@@ -246,7 +246,7 @@ impl LanEndpoint {
         let (lan, from, to) = (self.lan.clone(), self.id, to.clone());
         // Spawned, so that the request is sent even if the response is never polled.
         let called = Glommio::spawn(async move {
-            let node = lan.nodes.borrow().get(&to.address).cloned();
+            let node = lan.nodes.borrow().get(to.address.as_str()).cloned();
             let reached = node.filter(|(id, _)| *id == to.id);
             let (id, node) = reached.ok_or(io::ErrorKind::HostUnreachable)?;
             lan.deliver(from, id, kind).await?;
