@@ -13,6 +13,22 @@ __attribute__((constructor(101))) static void quorate_disable_huge_pages(void) {
 // Relative to the folder of its headers.
 #include <../src/static.c>
 
+// As `mi_malloc`, but prefers the block of the current page that was freed last, which is likely in the CPU's cache.
+// mimalloc itself reuses a block only after all others of its page.
+void* quorate_malloc(size_t size) {
+  mi_theap_t* const theap = _mi_theap_default();
+  if mi_likely(size <= MI_SMALL_SIZE_MAX && theap != NULL) {
+    mi_page_t* const page = _mi_theap_get_free_small_page(theap, size);
+    mi_block_t* const block = page->local_free;
+    if mi_likely(block != NULL) {
+      page->local_free = mi_block_next(page, block);
+      page->used++;
+      return block;
+    }
+  }
+  return mi_malloc(size);
+}
+
 // Whether the page of `block`, a live allocation, is at most `percent` used and is not being filled.
 //
 // mimalloc's own test overlooks abandoned pages. It abandons each full page, and takes it back only when the thread

@@ -10,7 +10,6 @@ const BLOCK_ALIGNMENT: usize = 8;
 
 #[link(name = "quorate_mimalloc", kind = "static")]
 unsafe extern "C" {
-    safe fn mi_malloc(size: usize) -> *mut u8;
     safe fn mi_zalloc(size: usize) -> *mut u8;
     safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
     safe fn mi_zalloc_aligned(size: usize, alignment: usize) -> *mut u8;
@@ -21,6 +20,7 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
 
     /// See `mimalloc.c`.
+    safe fn quorate_malloc(size: usize) -> *mut u8;
     fn quorate_is_in_sparse_page(block: *const u8, percent: usize) -> bool;
     safe fn quorate_trim_current_pages();
 }
@@ -40,7 +40,7 @@ unsafe impl GlobalAlloc for MiMalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match layout.align() <= BLOCK_ALIGNMENT {
-            true => mi_malloc(layout.size()),
+            true => quorate_malloc(layout.size()),
             false => mi_malloc_aligned(layout.size(), layout.align()),
         }
     }
