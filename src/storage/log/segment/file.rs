@@ -16,6 +16,10 @@ const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
 const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
 
+/// The size of one write of zeros. The page cache keeps each as one folio, and ext4 visits all blocks of a folio for
+/// every later write into it.
+const ZERO_FILL_WRITE_BYTES: usize = 64 * 1024;
+
 /// The path of segment number `sequence`. Names are zero-padded, so that they sort numerically.
 pub(super) fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SEGMENT_SUFFIX}"))
@@ -341,12 +345,13 @@ fn fill_zeros(
     end: u64,
     after_chunk: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
-    let zeros = vec![0; ZERO_FILL_CHUNK_BYTES.min(end.saturating_sub(start) as usize)];
-    let mut offset = start;
-    while offset < end {
-        let bytes = zeros.len().min((end - offset) as usize);
-        file.write_all_at(&zeros[..bytes], offset)?;
-        offset += bytes as u64;
+    let zeros = vec![0; ZERO_FILL_WRITE_BYTES];
+    for chunk_start in (start..end).step_by(ZERO_FILL_CHUNK_BYTES) {
+        let chunk_end = end.min(chunk_start + ZERO_FILL_CHUNK_BYTES as u64);
+        for offset in (chunk_start..chunk_end).step_by(ZERO_FILL_WRITE_BYTES) {
+            let bytes = zeros.len().min((chunk_end - offset) as usize);
+            file.write_all_at(&zeros[..bytes], offset)?;
+        }
         after_chunk()?;
     }
     Ok(())
