@@ -34,6 +34,12 @@ fn build_package() -> (String, TempDir) {
     (path, folder)
 }
 
+#[test]
+fn the_server_passes_the_training_load_of_the_optimized_build() {
+    let args = ["--train", &program().display().to_string(), "--percent", "1"].map(String::from);
+    run_program(&root().join("scripts/optimize"), &args, None);
+}
+
 /// Whether this process can create the namespaces and mounts that isolate an installation. If not, reports the test as
 /// skipped. Being root is not enough in a chroot or a container.
 fn can_create_namespaces() -> bool {
