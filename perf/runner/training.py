@@ -18,6 +18,9 @@ from .harness import Server
 KEYS = 50_000
 VALUE = "v" * 32
 
+# A busy build machine must not cause an election or a timeout.
+PATIENT = ["--cluster-election-ms", "3000", "--no-quorum-timeout", "60000"]
+
 # `#` stands for a random key number, and `%` for one of a hundred.
 STRINGS = ["GET k:#", f"SET k:# {VALUE}"]
 MIXED = [
@@ -133,7 +136,7 @@ class Training:
         for options in (["--cores", "1", *medium], ["--cores", "4", *medium],
                         ["--cores", "2", "--io-backend", "epoll", "--read-lease", "yes"]):
             with ExitStack() as stack:
-                nodes = harness.cluster(stack, self.binary, options, cpus)
+                nodes = harness.cluster(stack, self.binary, [*options, *PATIENT], cpus)
                 self.drive_all(nodes[0])
                 self.drive(nodes[1], STRINGS, 2000)
                 self.drive(nodes[1], MIXED, 4 * len(MIXED), clients=4, depth=16)

@@ -36,8 +36,28 @@ fn build_package() -> (String, TempDir) {
 
 #[test]
 fn the_server_passes_the_training_load_of_the_optimized_build() {
-    let args = ["--train", &program().display().to_string(), "--percent", "1"].map(String::from);
-    run_program(&root().join("scripts/optimize"), &args, None);
+    if !can_create_namespaces() {
+        return;
+    }
+    // The script chooses its own ports, which other tests may have reserved.
+    let train = "ip link set lo up && exec \"$0\" --train \"$1\" --percent 1";
+    let paths =
+        [&root().join("scripts/optimize"), program()].map(|path| path.display().to_string());
+    let isolated = [
+        "--net",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "sh",
+        "-c",
+        train,
+    ]
+    .map(String::from);
+    run_program(
+        Path::new("unshare"),
+        &[&isolated[..], &paths].concat(),
+        None,
+    );
 }
 
 /// Whether this process can create the namespaces and mounts that isolate an installation. If not, reports the test as
