@@ -10,7 +10,7 @@ use glommio::{LocalExecutor, LocalExecutorBuilder};
 use io_uring::IoUring;
 
 use super::backend::Backend;
-use super::ready::CountedTask;
+use super::ready::{self, CountedTask};
 use super::{cpus, local};
 
 /// The size of glommio's registered buffers. They are unused, so this is the minimum.
@@ -54,6 +54,7 @@ impl Executor {
 
     /// Runs `future`, and the tasks that it spawns, until `future` completes.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        ready::on_executor_start();
         // Erase the future's type, so that its code is not compiled once for each executor.
         let future: Pin<&mut dyn Future<Output = T>> = std::pin::pin!(future);
         match &self.0 {

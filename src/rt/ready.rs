@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// The number of task polls after which the event loop is queued again, even if tasks are still ready. Committing one
@@ -16,22 +16,35 @@ use std::task::{Context, Poll, Wake, Waker};
 const POLLS_PER_YIELD_MAX: u32 = 16;
 
 thread_local! {
+    /// The id of this thread's latest executor; 0 if it has had none.
+    static EXECUTOR_ID: Cell<u64> = const { Cell::new(0) };
     static READY_COUNT: Cell<usize> = const { Cell::new(0) };
     /// The event loop, while it waits in [`run_tasks`].
     static EVENT_LOOP: Cell<Option<Waker>> = const { Cell::new(None) };
     static POLLS_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Identifies the calling thread among the running ones.
-fn thread_token() -> usize {
-    READY_COUNT.with(|count| std::ptr::from_ref(count).addr())
+/// Starts the count for a new executor on this thread. The tasks that an earlier one has left behind never run again.
+pub(super) fn on_executor_start() {
+    static LAST_ID: AtomicU64 = AtomicU64::new(0);
+    EXECUTOR_ID.set(LAST_ID.fetch_add(1, Relaxed) + 1);
+    READY_COUNT.set(0);
 }
 
 struct TaskWaker {
     executor_waker: Waker,
-    thread_token: usize,
+    executor_id: u64,
     /// Whether the task is in `READY_COUNT`, or has ended. Only its own thread uses this.
     is_counted: AtomicBool,
+}
+
+impl TaskWaker {
+    fn uncount(&self) {
+        if self.is_counted.load(Relaxed) && self.executor_id == EXECUTOR_ID.get() {
+            self.is_counted.store(false, Relaxed);
+            READY_COUNT.set(READY_COUNT.get() - 1);
+        }
+    }
 }
 
 impl Wake for TaskWaker {
@@ -40,7 +53,7 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.thread_token == thread_token() {
+        if self.executor_id == EXECUTOR_ID.get() {
             if self.is_counted.load(Relaxed) {
                 return;
             }
@@ -51,7 +64,8 @@ impl Wake for TaskWaker {
     }
 }
 
-/// A spawned future that is counted from each wake until its next poll.
+/// A spawned future that is counted from each wake until its next poll. It holds its own waker, so its executor
+/// does not drop it when all other wakers are gone.
 pub(super) struct CountedTask<T> {
     future: Pin<Box<dyn Future<Output = T>>>,
     /// Made at the first poll, which both executors do when they spawn the task.
@@ -67,15 +81,6 @@ impl<T> CountedTask<T> {
     }
 }
 
-impl TaskWaker {
-    fn uncount(&self) {
-        if self.is_counted.load(Relaxed) {
-            self.is_counted.store(false, Relaxed);
-            READY_COUNT.set(READY_COUNT.get() - 1);
-        }
-    }
-}
-
 impl<T> Future for CountedTask<T> {
     type Output = T;
 
@@ -84,7 +89,7 @@ impl<T> Future for CountedTask<T> {
         let (state, waker) = waker.get_or_insert_with(|| {
             let state = Arc::new(TaskWaker {
                 executor_waker: context.waker().clone(),
-                thread_token: thread_token(),
+                executor_id: EXECUTOR_ID.get(),
                 is_counted: AtomicBool::new(false),
             });
             (state.clone(), Waker::from(state))
@@ -147,6 +152,7 @@ pub(super) async fn run_tasks() {
 mod tests {
     use std::rc::Rc;
 
+    use futures::FutureExt;
     use futures::channel::oneshot;
 
     use super::*;
@@ -218,6 +224,15 @@ mod tests {
             }
             assert_eq!(polls.get(), 10);
         });
+    }
+
+    #[test]
+    fn a_task_of_an_earlier_executor_is_not_counted() {
+        let (sender, receiver) = oneshot::channel::<()>();
+        let first = Executor::new(Backend::Epoll).unwrap();
+        first.run(async { rt::spawn(receiver.map(drop)) });
+        drop(sender);
+        on_each_executor(async || assert!(!has_tasks()));
     }
 
     #[test]
