@@ -23,7 +23,7 @@ COLOURS = re.compile(r"\x1b\[[0-9;]*m")
 def parse(arguments):
     parser = argparse.ArgumentParser(prog="perf/checkpoint", description=__doc__.splitlines()[0])
     add = parser.add_argument
-    add("--quorate", help="binary to measure (default: cargo build --profile dist)")
+    add("--quorate", help="binary to measure (default: that of scripts/optimize)")
     add("--keys", type=int, default=10_000_000)
     add("--value-bytes", type=int, default=32)
     add("--changed", type=float, default=0.01, help="part of the keys that changes before each")

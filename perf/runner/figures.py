@@ -40,6 +40,8 @@ BENCHMARKS = {
     "distance": Benchmark("perf/distance BINARY"),
     "round-trips": Benchmark("perf/round-trips BINARY"),
     "replicated": Benchmark("perf/replicated BINARY"),
+    "replicated-optimized": Benchmark("perf/replicated OPTIMIZED"),
+    "workloads-optimized": Benchmark("perf/workloads OPTIMIZED --rounds 7 --cells 'SET one' BRPOP limiter"),
     "failover": Benchmark("perf/failover BINARY --rounds 15"),
     "broken-links": Benchmark("perf/failover BINARY --broken-links --rounds 5"),
     "queues": Benchmark("perf/queues BINARY --rounds 5"),
@@ -309,4 +311,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "archive": verbatim("archive"), "broken-links": broken_links, "headline": headline,
     "cores-one-client": verbatim("cores-one-client"), "limit": verbatim("limit"),
     "round-trips": verbatim("round-trips"), "replicated": verbatim("replicated"),
+    "replicated-optimized": verbatim("replicated-optimized"), "workloads-optimized": verbatim("workloads-optimized"),
 }

@@ -48,7 +48,7 @@ def parse(arguments):
 
 def add_common(add):
     """What every command here takes."""
-    add("--quorate", help="binary to measure (default: cargo build --profile dist)")
+    add("--quorate", help="binary to measure (default: that of scripts/optimize)")
     add("--quorate-args", default="", help="more arguments for quorate, as one string")
     add("--seconds", type=float, default=2.0, help="window of one run")
     add("--connections", type=int, default=50)
@@ -235,9 +235,8 @@ def program(name, options):
 
 def build_quorate():
     """As packages have it."""
-    command = ["cargo", "build", "--profile", "dist", "--bin", "quorate"]
-    subprocess.run(command, cwd=ROOT, check=True)
-    return ROOT / "target" / "dist" / "quorate"
+    built = subprocess.run([ROOT / "scripts/optimize"], stdout=subprocess.PIPE, text=True, check=True)
+    return Path(built.stdout.splitlines()[-1])
 
 
 def build_generator():

@@ -5,6 +5,7 @@ documents change only once all outputs exist. It takes two to three hours, on an
 """
 
 import argparse
+import functools
 import os
 import re
 import shlex
@@ -37,6 +38,12 @@ def build() -> Path:
     return harness.ROOT / "target/release/quorate"
 
 
+@functools.cache
+def build_optimized() -> Path:
+    built = subprocess.run([harness.ROOT / "scripts/optimize"], stdout=subprocess.PIPE, text=True, check=True)
+    return Path(built.stdout.splitlines()[-1])
+
+
 def commit_of(binary: Path) -> str:
     version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
     found = re.search(r"\(([0-9a-f]+)\)", version)
@@ -50,6 +57,7 @@ def run(benchmark: Benchmark, binary: Path) -> Optional[str]:
     peers = [str(path.parent) for path in harness.PEERS]
     path = [*(reversed(peers) if benchmark.is_against_valkey else peers), os.environ["PATH"]]
     words = [str(binary) if word == "BINARY" else word for word in shlex.split(benchmark.command)]
+    words = [str(build_optimized()) if word == "OPTIMIZED" else word for word in words]
     has_record = words[0] == "perf/run"
     done = subprocess.run([*words, *(["--name", "publish"] if has_record else [])], cwd=harness.ROOT, text=True,
                           env={**os.environ, "PATH": os.pathsep.join(path)}, stdout=subprocess.PIPE, check=False)

@@ -116,7 +116,8 @@ class Training:
 
     def drive_eviction(self, server: Server) -> None:
         limit = int(server.info("memory")["used_memory"])
-        server.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", str(limit))
+        server.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        server.ask("CONFIG", "SET", "maxmemory", str(limit))
         self.drive(server, [f"SET cached:#:% {'v' * 256}", "GET k:#"], 400, clients=8, depth=16)
 
     def run(self) -> None:
