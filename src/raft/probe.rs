@@ -79,7 +79,7 @@ pub fn decode_members(record: &Record) -> Option<MembershipEntry> {
     else {
         return None;
     };
-    let address = |id| Some(membership.get_node(id)?.addr.clone());
+    let address = |id| Some(membership.get_node(id)?.addr.to_string());
     let sets = membership.get_joint_config().iter();
     let nodes = membership.nodes();
     let leaving = nodes.filter_map(|(_, node)| Some((node.addr.to_string(), node.split_target?)));

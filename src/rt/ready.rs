@@ -148,7 +148,7 @@ pub(super) async fn run_tasks() {
     .await;
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use std::rc::Rc;
 
