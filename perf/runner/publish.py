@@ -5,7 +5,6 @@ documents change only once all outputs exist. It takes two to three hours, on an
 """
 
 import argparse
-import functools
 import os
 import re
 import shlex
@@ -18,6 +17,7 @@ from typing import Optional
 
 from . import figures, harness, machine, network, plot, results, tables
 from .figures import Benchmark
+from .main import build_quorate
 
 DOCUMENTS = ("docs/performance.md", "README.md")
 PLOT = "docs/latency.svg"
@@ -38,12 +38,6 @@ def build() -> Path:
     return harness.ROOT / "target/release/quorate"
 
 
-@functools.cache
-def build_optimized() -> Path:
-    built = subprocess.run([harness.ROOT / "scripts/optimize"], stdout=subprocess.PIPE, text=True, check=True)
-    return Path(built.stdout.splitlines()[-1])
-
-
 def commit_of(binary: Path) -> str:
     version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
     found = re.search(r"\(([0-9a-f]+)\)", version)
@@ -57,7 +51,7 @@ def run(benchmark: Benchmark, binary: Path) -> Optional[str]:
     peers = [str(path.parent) for path in harness.PEERS]
     path = [*(reversed(peers) if benchmark.is_against_valkey else peers), os.environ["PATH"]]
     words = [str(binary) if word == "BINARY" else word for word in shlex.split(benchmark.command)]
-    words = [str(build_optimized()) if word == "OPTIMIZED" else word for word in words]
+    words = [str(build_quorate()) if word == "OPTIMIZED" else word for word in words]
     has_record = words[0] == "perf/run"
     done = subprocess.run([*words, *(["--name", "publish"] if has_record else [])], cwd=harness.ROOT, text=True,
                           env={**os.environ, "PATH": os.pathsep.join(path)}, stdout=subprocess.PIPE, check=False)

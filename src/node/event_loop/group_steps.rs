@@ -74,16 +74,13 @@ impl Engine {
     /// Raft core: sends the replies of other groups to their connections' cores. Returns whether there were any.
     #[inline]
     pub(super) fn collect_forward_replies(&mut self) -> bool {
-        if !unlikely(
-            self.groups()
-                .is_some_and(|groups| groups.forwarding.has_work()),
-        ) {
+        let Some(groups) = self
+            .groups()
+            .filter(|groups| unlikely(groups.forwarding.has_work()))
+        else {
             return false;
-        }
-        let groups = self.groups();
-        let replies = groups
-            .map(|groups| groups.forwarding.take_replies())
-            .unwrap_or_default();
+        };
+        let replies = groups.forwarding.take_replies();
         let any = !replies.is_empty();
         if any {
             self.send_forwarded_replies_to_cores(replies);
