@@ -17,7 +17,7 @@ use crate::base::key_version::Version;
 use crate::base::slot::{Placement, SlotRange, slot_of};
 use crate::base::slot_set::SlotSet;
 
-use super::{Catalog, CatalogChange, Row, Table, version};
+use super::{Catalog, CatalogChange, MovePhase, Row, Table, version};
 
 pub(super) const START_ROW: &[u8] = b"start";
 pub(super) const END_ROW: &[u8] = b"end";
@@ -138,7 +138,16 @@ impl Catalog {
         self.partition.has_unowned_keys
     }
 
-    /// Whether replicas may delete those keys, each at its own pace.
+    /// Whether this group stores keys that it no longer serves, and will drop once a split or move is complete.
+    pub fn has_keys_to_drop(&self) -> bool {
+        let phase = self.outgoing_move().map(|outgoing| outgoing.phase);
+        self.has_unowned_keys()
+            || self.awaited_split().is_some()
+            || self.undecided_split().is_some()
+            || matches!(phase, Some(MovePhase::Decided | MovePhase::Verifying))
+    }
+
+    /// Whether replicas may delete the unowned keys, each at its own pace.
     #[inline]
     pub fn may_drop_unowned_keys(&self) -> bool {
         self.partition.may_drop_unowned_keys

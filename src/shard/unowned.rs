@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::hint::unlikely;
 use crate::base::limits::{
-    SLOT_CLEANUP_BURST_US_MAX, SLOT_CLEANUP_KEY_NS, SLOT_CLEANUP_STEP_KEYS,
+    EVICTION_SCAN_KEYS, SLOT_CLEANUP_BURST_US_MAX, SLOT_CLEANUP_KEY_NS, SLOT_CLEANUP_STEP_KEYS,
     SLOT_CLEANUP_TIME_DIVISOR,
 };
 use crate::base::slot_set::SlotSet;
@@ -111,13 +111,27 @@ impl Shard {
         true
     }
 
-    pub(super) fn run_key_drop_step(&mut self) {
+    /// Deletes unowned keys ahead of schedule, for as long as a search for eviction victims takes. Returns whether that
+    /// has removed `count` keys, so that none need be evicted.
+    pub(super) fn drop_unowned_keys_for_memory(&mut self, count: usize) -> bool {
+        let mut dropped = 0;
+        for _ in 0..EVICTION_SCAN_KEYS / SLOT_CLEANUP_STEP_KEYS {
+            if self.next_key_drop_delay().is_some() {
+                dropped += self.run_key_drop_step();
+            }
+        }
+        // A search for very many keys finds no more than this either.
+        dropped >= count.clamp(1, SLOT_CLEANUP_STEP_KEYS)
+    }
+
+    /// Returns the number of deleted keys.
+    pub(super) fn run_key_drop_step(&mut self) -> usize {
         let (cursor, slots) = (
             &mut self.key_drop_progress.cursor,
             self.catalog.kept_slots(),
         );
         self.keyspace.unconfirmed_pops.retain_slots(slots);
         self.keyspace
-            .drop_keys_outside_slots(cursor, slots, SLOT_CLEANUP_STEP_KEYS);
+            .drop_keys_outside_slots(cursor, slots, SLOT_CLEANUP_STEP_KEYS)
     }
 }

@@ -366,6 +366,12 @@ impl Shard {
         if self.is_keyspace_lent() || self.is_installing_snapshot {
             return Victims::default();
         }
+        if self.is_dropping_unowned_keys() && self.drop_unowned_keys_for_memory(search.key_count) {
+            return Victims {
+                may_find_more: true,
+                ..Victims::default()
+            };
+        }
         let eviction = self.catalog.eviction();
         let rng = &mut self.rng;
         let next_seed = || rng.next_u64();

@@ -148,6 +148,11 @@ pub const SPLIT_INCOMPATIBLE_COMMAND_NAMES_MAX: usize = 16;
 /// new nodes must hold all the data before the split.
 pub const SPLIT_ADVICE_MEMORY_PERCENT: u64 = 70;
 
+/// While a group has keys to drop, its memory may grow by this share of `maxmemory`, or by this many bytes if that is
+/// more. That covers the writes until the drop begins, and the list of dropped keys for the next checkpoint.
+pub const KEY_DROP_MARGIN_DIVISOR: u64 = 32;
+pub const KEY_DROP_MARGIN_BYTES_MIN: u64 = 4 * 1024 * 1024;
+
 /// The default of `slot-move-pause-max`. With the commits around it, it stays below the default `no-quorum-timeout`.
 pub const MOVE_PAUSE_MS_DEFAULT: u64 = 1000;
 

@@ -37,14 +37,15 @@ impl Keyspace {
         visited
     }
 
-    /// Visits about `count` keys from `cursor` on, and removes those whose hash slot is not in `slots`. O(count).
+    /// Visits about `count` keys from `cursor` on, and removes those whose hash slot is not in `slots`. Returns how
+    /// many it has removed. O(count).
     pub fn drop_keys_outside_slots(
         &mut self,
         cursor: &mut UnownedKeysCursor,
         slots: &SlotSet,
         count: usize,
-    ) {
-        let (mut visited, mut unowned) = (0, Vec::new());
+    ) -> usize {
+        let (mut visited, mut dropped, mut unowned) = (0, 0, Vec::new());
         while visited < count && !cursor.is_at_end() {
             let database = self.db_mut(cursor.db);
             cursor.scan_position =
@@ -56,9 +57,11 @@ impl Keyspace {
                             unowned.push(entry.key().to_vec());
                         }
                     });
+            dropped += unowned.len();
             unowned.drain(..).for_each(|key| database.drop_key(&key));
             cursor.db += usize::from(cursor.scan_position == 0);
         }
+        dropped
     }
 }
 

@@ -375,6 +375,11 @@ impl Sequencer {
         self.eviction().is_memory_full()
     }
 
+    /// The bytes that count towards `maxmemory`.
+    pub fn used_memory_bytes(&self) -> u64 {
+        self.eviction().usage.bytes()
+    }
+
     /// The bytes that can be added before `maxmemory` is reached; `None` without a limit.
     pub fn free_memory_bytes(&self) -> Option<u64> {
         self.eviction().free_bytes()

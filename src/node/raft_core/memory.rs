@@ -3,15 +3,21 @@
 //! Each data node publishes its `maxmemory` in the catalog (the replicated state other than keys). The leader enforces
 //! the smallest of the voters' limits, so that no voter exceeds its own. A witness stores no data, so it has no limit
 //! here. The leader decides whether memory is full, and followers learn that from the catalog.
+//!
+//! After a split or a move, a group stores keys that it is about to drop. Until then the limit is at least the usage
+//! with which that state began, so that those keys displace none of the group's own.
 
 use std::cell::Cell;
 
 use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::limits::{SPLIT_ADVICE_MEMORY_PERCENT, VERSION_POLL_MS};
+use crate::base::limits::{
+    KEY_DROP_MARGIN_BYTES_MIN, KEY_DROP_MARGIN_DIVISOR, SPLIT_ADVICE_MEMORY_PERCENT,
+    VERSION_POLL_MS,
+};
 use crate::catalog::{Catalog, CatalogChange};
 use crate::node::raft_status::RaftRole;
-use crate::rt::memory;
+use crate::rt::{self, memory};
 
 use super::RaftCore;
 use super::script_cache::ScriptCacheTrimmer;
@@ -23,6 +29,8 @@ pub struct MemoryLimits {
     local_bytes: Cell<u64>,
     /// The effective limit, and the id of the node that sets it.
     effective_limit: Cell<(u64, u64)>,
+    /// While the group has keys to drop: the lowest limit that is enforced.
+    key_drop_limit_bytes: Cell<Option<u64>>,
     /// The leader has reported that memory is full.
     pub is_full: Cell<bool>,
     /// When this node last proposed a change of the catalog's memory state. Cleared when the catalog changes.
@@ -103,7 +111,25 @@ impl RaftCore {
         let all = others.chain([local]).filter(|(bytes, _)| *bytes > 0);
         let smallest = all.min().unwrap_or_default();
         self.memory_limits.effective_limit.set(smallest);
-        self.sequencer.set_memory_limit(smallest.0);
+        if let Some(catalog) = catalog {
+            self.update_key_drop_limit(catalog, smallest.0);
+        }
+        let raised = self.memory_limits.key_drop_limit_bytes.get();
+        self.sequencer.set_memory_limit(match smallest.0 {
+            0 => 0,
+            bytes => bytes.max(raised.unwrap_or(0)),
+        });
+    }
+
+    fn update_key_drop_limit(&self, catalog: &Catalog, limit_bytes: u64) {
+        let raised = &self.memory_limits.key_drop_limit_bytes;
+        if !catalog.has_keys_to_drop() {
+            // The last large values may still be waiting to be freed.
+            raised.set(raised.get().filter(|_| rt::is_discarding()));
+        } else if raised.get().is_none() || !self.sequencer.raft_status().is_active_leader() {
+            let margin = KEY_DROP_MARGIN_BYTES_MIN.max(limit_bytes / KEY_DROP_MARGIN_DIVISOR);
+            raised.set(Some(self.sequencer.used_memory_bytes() + margin));
+        }
     }
 
     /// The catalog change that publishes this node's memory state, if needed. Called about ten times a second.

@@ -58,7 +58,9 @@ fn owned_key_count() -> usize {
 }
 
 fn run_drop_step_on_all_shards(node: &mut Node) {
-    node.shards.iter_mut().for_each(Shard::run_key_drop_step);
+    for shard in &mut node.shards {
+        shard.run_key_drop_step();
+    }
 }
 
 #[test]

@@ -119,13 +119,7 @@ impl Splits {
         check_sole_slot_owner(&self.node).await?;
         self.check_split_objections(&ids, force).await?;
         self.check_learners_caught_up(&learners).await?;
-        let split_slot = match slot {
-            Some(slot) => slot,
-            None => median_slot(
-                &slot_sizes(&self.node).await?,
-                self.node.catalog().owned_slots(),
-            ),
-        };
+        let split_slot = self.choose_split_slot(&learners, slot, force).await?;
         let group = id_of_new_group(&self.node.catalog(), split_slot)?;
         self.compare_digests(&learners).await?;
         self.check_split_objections(&ids, force).await?;
@@ -177,6 +171,41 @@ impl Splits {
             .wait_until(GOSSIP_INTERVAL_MS, || self.gossip.is_map_stored())
             .await;
         Ok(())
+    }
+
+    /// Returns `slot`, or else the one that divides the data evenly.
+    ///
+    /// # Errors
+    /// The keys from that slot on exceed a learner's `maxmemory`, and `force` is not set.
+    async fn choose_split_slot(
+        &self,
+        learners: &[Member],
+        slot: Option<u16>,
+        force: bool,
+    ) -> Result<u16, MembershipChangeError> {
+        let catalog = self.node.catalog();
+        let limits = catalog.memory_limits().filter_map(|(id, bytes)| {
+            let learner = learners.iter().find(|learner| learner.id == id)?;
+            Some((bytes, &learner.address))
+        });
+        let (_, total) = self.node.usage().size();
+        // The reported total is up to a tick old, hence the margin.
+        let tightest = limits
+            .min()
+            .filter(|(limit, _)| !force && total > limit / 2);
+        if let (Some(slot), None) = (slot, tightest) {
+            return Ok(slot);
+        }
+        let sizes = slot_sizes(&self.node).await?;
+        let slot = slot.unwrap_or_else(|| median_slot(&sizes, self.node.catalog().owned_slots()));
+        let needed: u64 = sizes[usize::from(slot)..].iter().sum();
+        match tightest.filter(|(limit, _)| needed > *limit) {
+            Some((limit, address)) => invalid_request_error(format!(
+                "the keys of the new group take {needed} bytes, and the maxmemory of {address} is {limit}: add FORCE \
+                 to split anyway"
+            )),
+            None => Ok(slot),
+        }
     }
 
     /// The epoch for the new group, or `None` for a split that takes effect at once and cannot be aborted. Such splits
