@@ -78,6 +78,8 @@ pub enum Feature {
     ParallelConfirmation,
     /// A follower of three commits an entry that it and the leader have written.
     SyncNotices,
+    /// `RAFT MOVE .. EVICT` and `RAFT MOVE CAPACITY`.
+    EvictingMoves,
 }
 
 impl Feature {
@@ -117,6 +119,7 @@ impl Feature {
             | Feature::ShardlessScanCursor
             | Feature::LinkRepair
             | Feature::MoveConnection
+            | Feature::EvictingMoves
             | Feature::ReadLease
             | Feature::ParallelConfirmation
             | Feature::SyncNotices => FOURTH,

@@ -2,9 +2,10 @@
 //!
 //! The tool keeps no state. Each move completes or aborts without it, and each run plans from the current sizes.
 
+mod capacity;
 mod plan;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use crate::base::metrics::format_human_bytes;
@@ -19,6 +20,7 @@ use super::outcome::Failure;
 use super::output::{errln, outln};
 use super::{EntryPoint, Tool};
 
+use capacity::Shortage;
 use plan::{GroupLoad, PlannedMove};
 
 pub const TOOL: Tool = Tool {
@@ -26,8 +28,8 @@ pub const TOOL: Tool = Tool {
     summary: "Even out the memory of a cluster's groups, or drain one",
     details: "\
 Prints a plan of slot moves that evens out the memory of the groups, and runs it with --yes. It first waits for
-moves that are in progress, so an interrupted run can be repeated. The user needs +raft|groups +raft|slotsizes
-+raft|move.",
+moves that are in progress, so an interrupted run can be repeated. With --drain, a group that lacks memory evicts
+keys by the maxmemory-policy, and the plan says how much. The user needs +raft|groups +raft|slotsizes +raft|move.",
     define_arguments: |command| {
         command
             .arg(positional("SERVER", "Any member of the cluster"))
@@ -61,26 +63,29 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         );
     let before = groups.clone();
     let moves = plan::plan(&mut groups, drained.transpose()?);
+    let shortages = find_shortages(&server, &moves, drained_id.is_some())?;
     print_plan(&before, &groups, &moves);
+    shortages.iter().for_each(|shortage| outln!("{shortage}"));
     if !moves.is_empty() && !arguments.has("--yes") {
         outln!("Nothing was moved. Add --yes to run this plan.");
         return Ok(());
     }
-    for (index, planned) in moves.iter().enumerate() {
+    let steps = capacity::divide(moves, &before, &shortages);
+    for (index, (planned, may_evict)) in steps.iter().enumerate() {
         errln!(
             "{}/{}: moving slots {} to group {}",
             index + 1,
-            moves.len(),
+            steps.len(),
             planned.slots,
             planned.target
         );
-        run_move(&server, planned)
+        run_move(&server, planned, *may_evict)
             .map_err(|reason| format!("{reason}; the run can be repeated"))?;
     }
     match drained_id {
         Some(0) => outln!("Group 0 owns no slots."),
         Some(id) => outln!("Group {id} owns no slots. RAFT RETIRE {id} removes it."),
-        None if moves.is_empty() => outln!("Nothing to move."),
+        None if steps.is_empty() => outln!("Nothing to move."),
         None => outln!("Done."),
     }
     Ok(())
@@ -182,10 +187,47 @@ fn measure_groups(server: &Endpoint) -> Result<Vec<GroupLoad>, String> {
     }
 }
 
-fn run_move(server: &Endpoint, planned: &PlannedMove) -> Result<(), String> {
+/// The targets of `moves` that lack the memory for them. Only a drain may evict, since even memory is not worth keys.
+fn find_shortages(
+    server: &Endpoint,
+    moves: &[PlannedMove],
+    is_drain: bool,
+) -> Result<Vec<Shortage>, String> {
+    let mut incoming = BTreeMap::<u16, u64>::new();
+    for planned in moves {
+        *incoming.entry(planned.target).or_default() += planned.bytes;
+    }
+    let mut shortages = Vec::new();
+    for (group, bytes) in incoming {
+        let capacity =
+            retry(
+                || match call(server, &["RAFT", "MOVE", "CAPACITY", &group.to_string()]) {
+                    // Below cluster version 4 it is unknown, and `RAFT MOVE` refuses what does not fit.
+                    Err(reason) if reason.contains(": ERR ") => Ok(Reply::Nil),
+                    result => result,
+                },
+            )?;
+        let free = number(&capacity, "free_bytes").map_or(u64::MAX, |free| free as u64);
+        if bytes > free {
+            let evictable = number(&capacity, "evictable_bytes").unwrap_or(0) as u64;
+            let policy = text(&capacity, "policy");
+            shortages.push(Shortage {
+                group,
+                missing_bytes: bytes - free,
+                capacity_bytes: free + evictable,
+                policy: (is_drain && policy != "noeviction").then(|| policy.into()),
+            });
+        }
+    }
+    Ok(shortages)
+}
+
+fn run_move(server: &Endpoint, planned: &PlannedMove, may_evict: bool) -> Result<(), String> {
     let [first, last, target] =
         [planned.slots.start, planned.slots.end - 1, planned.target].map(|one| one.to_string());
-    let id = call(server, &["RAFT", "MOVE", &first, &last, "TO", &target])?;
+    let mut args = vec!["RAFT", "MOVE", &first, &last, "TO", &target];
+    args.extend(may_evict.then_some("EVICT"));
+    let id = call(server, &args)?;
     await_moves(server, Some(id.as_int().ok_or("RAFT MOVE returned no id")?))
 }
 

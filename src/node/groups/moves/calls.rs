@@ -148,6 +148,7 @@ impl Moves {
                     .free_memory_bytes()
                     .unwrap_or(u64::MAX),
             )),
+            LeaderRequest::DataBytes => Ok(text_reply(self.node.usage().size().1)),
             LeaderRequest::Weigh { slots, free } => {
                 let (_, total) = self.node.usage().size();
                 self.await_current_catalog().await?;

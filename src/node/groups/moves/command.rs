@@ -8,7 +8,7 @@ use crate::base::clock;
 use crate::base::limits::{GROUP_DOWN_AFTER_MS, GROUP_RANGES_MAX, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::MovePhase;
+use crate::catalog::{Feature, MovePhase};
 use crate::command::move_step::MoveStep;
 use crate::net::resp::owned::Reply as OwnedReply;
 use crate::net::resp::{Error, Failure, Reply};
@@ -21,7 +21,12 @@ use super::calls::parse_reply;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveCommand {
-    Start { slots: SlotRange, target: u16 },
+    Start {
+        slots: SlotRange,
+        target: u16,
+        may_evict: bool,
+    },
+    Capacity(u16),
     Status(Option<u64>),
     Abort(Option<u64>),
     Discard(u64),
@@ -31,7 +36,10 @@ pub enum MoveCommand {
 
 impl MoveCommand {
     pub fn is_change(&self) -> bool {
-        !matches!(self, MoveCommand::Status(_) | MoveCommand::SlotSizes)
+        !matches!(
+            self,
+            MoveCommand::Status(_) | MoveCommand::Capacity(_) | MoveCommand::SlotSizes
+        )
     }
 
     /// Parses the arguments of `RAFT`.
@@ -55,7 +63,10 @@ impl MoveCommand {
             ["move", "abort"] => MoveCommand::Abort(None),
             ["move", "abort", word] => MoveCommand::Abort(Some(id(word)?)),
             ["move", "discard", word] => MoveCommand::Discard(id(word)?),
-            ["move", first, last, "to", target] => {
+            ["move", "capacity", word] => MoveCommand::Capacity(group(word)?),
+            ["move", first, last, "to", target, ref options @ ..]
+                if matches!(options, [] | ["evict"]) =>
+            {
                 let slots = SlotRange {
                     start: slot(first)?,
                     end: slot(last)? + 1,
@@ -68,6 +79,7 @@ impl MoveCommand {
                 MoveCommand::Start {
                     slots,
                     target: group(target)?,
+                    may_evict: !options.is_empty(),
                 }
             }
             ["retire", word] => MoveCommand::Retire(group(word)?),
@@ -97,8 +109,13 @@ impl MoveCommands {
         command: MoveCommand,
     ) -> Result<Reply<'static>, Failure> {
         let result = match command {
-            MoveCommand::Start { slots, target } => self
-                .start_move(slots, target)
+            MoveCommand::Capacity(group) => self.report_capacity(group).await,
+            MoveCommand::Start {
+                slots,
+                target,
+                may_evict,
+            } => self
+                .start_move(slots, target, may_evict)
                 .await
                 .map(|id| Reply::Int(id as i64)),
             MoveCommand::Status(id) => self
@@ -222,14 +239,55 @@ impl MoveCommands {
         Ok(sources)
     }
 
+    /// The bytes that `group` can add below its `maxmemory`; `u64::MAX` without a limit.
+    async fn fetch_free_bytes(&self, group: u16) -> MoveResult<u64> {
+        let request = Request::from(LeaderRequest::Room);
+        parse_reply(&self.leader_calls.call_group(group, &request).await?)
+    }
+
+    /// The most bytes that `group` can free by eviction.
+    async fn fetch_evictable_bytes(&self, group: u16) -> MoveResult<u64> {
+        let catalog = self.node.catalog();
+        if !catalog.supports(Feature::EvictingMoves) {
+            return invalid("EVICT and CAPACITY need cluster version 4");
+        }
+        if catalog.eviction().policy.is_none() {
+            return Ok(0);
+        }
+        let request = Request::from(LeaderRequest::DataBytes);
+        parse_reply(&self.leader_calls.call_group(group, &request).await?)
+    }
+
+    async fn report_capacity(self: &Rc<Self>, group: u16) -> MoveResult<Reply<'static>> {
+        self.await_complete_map().await?;
+        self.check_group_exists(group)?;
+        let evictable = self.fetch_evictable_bytes(group).await?;
+        let free = i64::try_from(self.fetch_free_bytes(group).await?);
+        let policy = self.node.catalog().eviction().name();
+        let fields = [
+            ("free_bytes", free.map_or(Reply::Null, Reply::Int)),
+            ("evictable_bytes", Reply::Int(evictable as i64)),
+            ("policy", Reply::bulk_owned(policy)),
+        ];
+        let fields = fields.map(|(name, value)| [Reply::bulk_owned(name), value]);
+        Ok(Reply::Map(fields.concat()))
+    }
+
     /// Returns the id. A range with several owners gives one move from each, all with that id.
-    async fn start_move(self: &Rc<Self>, range: SlotRange, target: u16) -> MoveResult<u64> {
+    async fn start_move(
+        self: &Rc<Self>,
+        range: SlotRange,
+        target: u16,
+        may_evict: bool,
+    ) -> MoveResult<u64> {
         self.await_complete_map().await?;
         let known = self.collect_move_reports().await;
         self.check_group_exists(target)?;
         // The response also updates the map with the target's slots.
-        let room = Request::from(LeaderRequest::Room);
-        let free: u64 = parse_reply(&self.leader_calls.call_group(target, &room).await?)?;
+        let mut free = self.fetch_free_bytes(target).await?;
+        if may_evict {
+            free = free.saturating_add(self.fetch_evictable_bytes(target).await?);
+        }
         let sources = self.sources_of(&range.into(), target)?;
         if sources.is_empty() {
             return invalid(format!("group {target} already owns slots {range}"));
@@ -243,8 +301,16 @@ impl MoveCommands {
             needed += parse_reply::<u64>(&self.leader_calls.call_group(*source, &weigh).await?)?;
         }
         if needed > free {
+            let catalog = self.node.catalog();
+            let can_evict =
+                catalog.eviction().policy.is_some() && catalog.supports(Feature::EvictingMoves);
+            let (kind, advice) = match (can_evict, may_evict) {
+                (true, true) => ("free or evictable", ": move fewer slots at a time"),
+                (true, false) => ("free", ": add EVICT to evict keys for them"),
+                (false, _) => ("free", ""),
+            };
             return invalid(format!(
-                "group {target} has no memory for slots {range}: they take {needed} bytes, and {free} are free below its maxmemory"
+                "group {target} has no memory for slots {range}: they take {needed} bytes, and {free} are {kind} below its maxmemory{advice}"
             ));
         }
         let id = clock::now_ms().max(known.first().map_or(0, |newest| newest.record.id + 1));
