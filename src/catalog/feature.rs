@@ -80,6 +80,8 @@ pub enum Feature {
     SyncNotices,
     /// `RAFT MOVE .. EVICT` and `RAFT MOVE CAPACITY`.
     EvictingMoves,
+    /// A slot move sends large values in patches, and the keys' access clocks.
+    MovePatches,
 }
 
 impl Feature {
@@ -120,6 +122,7 @@ impl Feature {
             | Feature::LinkRepair
             | Feature::MoveConnection
             | Feature::EvictingMoves
+            | Feature::MovePatches
             | Feature::ReadLease
             | Feature::ParallelConfirmation
             | Feature::SyncNotices => FOURTH,

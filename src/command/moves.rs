@@ -8,8 +8,8 @@ use std::str::FromStr;
 use crate::base::limits::{MOVE_SHORT_STEPS, MOVE_STEP_KEYS};
 use crate::base::slot::{SlotRange, slot_of, slots_of};
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Catalog, CatalogChange, Import, MovePhase, version};
-use crate::data::keyspace::ExportStep;
+use crate::catalog::{Catalog, CatalogChange, Feature, Import, MovePhase, version};
+use crate::data::keyspace::{ExportFormat, ExportStep};
 use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{self, ChunkReader, PopInfo, Record};
 use crate::net::resp::{Args, Error, Reply};
@@ -25,8 +25,9 @@ pub const MOVE_STEP_ID: u16 = 680;
 /// `__owners table`: merges a table of owners into the group's. A shard that is dropping keys finishes first, because
 /// the group may regain their slots.
 pub const ADOPT_OWNERS_ID: u16 = 681;
-/// `__export attempt step`: one step of the export on each shard: `start`, `scan`, `short-scan`, `pass` or `continue`;
-/// `status` exports nothing. Returns for each shard a chunk and the four numbers of its progress.
+/// `__export attempt step`: one step of the export on each shard: `start` or `start-patches`, `scan`,
+/// `short-scan`, `pass`, `resend` or `continue`; `status` exports nothing.
+/// Returns for each shard a chunk and the four numbers of its progress.
 pub const EXPORT_ID: u16 = 682;
 /// `__take attempt number is-last chunk..`: stores a piece, if it is the next one. Returns the import.
 pub const TAKE_ID: u16 = 683;
@@ -130,18 +131,28 @@ fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         .ok_or(ATTEMPT_ENDED)?;
     let local = context.require_local_shard()?;
     let (shard, shard_count) = (local.index, local.shard_count);
+    let now_ms = context.now_ms;
     let keyspace = context.require_local_keyspace()?;
     let step = match args.get(2) {
-        b"start" => {
+        word @ (b"start" | b"start-patches") => {
+            let format = match word {
+                b"start" => ExportFormat::WholeValues,
+                _ => ExportFormat::Patches,
+            };
             // A key that this shard borrows and returns must not be exported as removed.
             let own =
                 slots_of(shard, shard_count).map(|Range { start, end }| SlotRange { start, end });
-            keyspace.start_export(attempt, &outgoing.slots.intersection(&own.collect()));
+            keyspace.start_export(
+                attempt,
+                &outgoing.slots.intersection(&own.collect()),
+                format,
+            );
             (ExportStep::Scan, MOVE_STEP_KEYS)
         }
         b"scan" => (ExportStep::Scan, MOVE_STEP_KEYS),
         b"short-scan" => (ExportStep::Scan, MOVE_STEP_KEYS / MOVE_SHORT_STEPS),
         b"pass" => (ExportStep::StartPass, MOVE_STEP_KEYS),
+        b"resend" => (ExportStep::ResendSmallKeys, MOVE_STEP_KEYS),
         b"continue" => (ExportStep::ContinuePass, MOVE_STEP_KEYS),
         b"status" => (ExportStep::ContinuePass, 0),
         _ => return Err(Error::SYNTAX),
@@ -152,7 +163,7 @@ fn export<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         "ERR the source was flushed, or too many keys changed while the target lagged",
     );
     let progress = keyspace
-        .export_step(attempt, step, &mut out)
+        .export_step((attempt, now_ms), step, &mut out)
         .ok_or(interrupted)?;
     if outgoing.phase == MovePhase::Paused && progress.pass_keys == 0 {
         let pops = &keyspace.unconfirmed_pops;
@@ -211,6 +222,12 @@ fn store_piece(
             let change = match record {
                 Record::Entry(entry) => context.on_shard_of(entry.key, |one| {
                     one.dataset.import_entry(&entry, at, &mut scratch)
+                })?,
+                Record::Patch(..) if !context.supports(Feature::MovePatches) => {
+                    return Err(DeserializeError("unknown record type"));
+                }
+                Record::Patch(head, patch) => context.on_shard_of(head.key, |one| {
+                    one.dataset.import_patch((head, patch), at, &mut scratch)
                 })?,
                 Record::RemovedKey { db, key } => context
                     .on_shard_of(key, |one| one.dataset.import_removal(db, key, &mut scratch))?,

@@ -161,6 +161,9 @@ pub const MOVE_PAUSE_MS_DEFAULT: u64 = 1000;
 pub const MOVE_STEP_KEYS: usize = if cfg!(feature = "sim") { 4 } else { 512 };
 pub const MOVE_STEP_BYTES: usize = 256 * 1024;
 
+/// A move tracks and sends the changes of a large string in units of this size.
+pub const MOVE_STRING_UNIT_BYTES: usize = if cfg!(feature = "sim") { 4 } else { 1024 };
+
 /// A source with one voter divides each step of its scan into this many. It answers a read faster than a whole step
 /// takes, and a step costs it no round trip to a quorum.
 pub const MOVE_SHORT_STEPS: usize = 4;

@@ -15,7 +15,7 @@ use crate::data::keyspace::{
     Database, EntryRef, Keyspace, LoanKey, ScanOrderRange, ScanPage, UnconfirmedPops,
 };
 use crate::data::value::DeserializeError;
-use crate::data::value::chunk::EntryRecord;
+use crate::data::value::chunk::{EntryHead, EntryRecord};
 use crate::net::resp::Error;
 
 use super::{Context, Rng};
@@ -207,6 +207,15 @@ impl Dataset<'_> {
     ) -> Result<u64, DeserializeError> {
         self.keyspace
             .import_entry(record, version_and_time, scratch)
+    }
+
+    pub fn import_patch(
+        &mut self,
+        patch: (EntryHead<'_>, &[u8]),
+        version_and_time: (u64, u64),
+        scratch: &mut Vec<u8>,
+    ) -> Result<u64, DeserializeError> {
+        self.keyspace.import_patch(patch, version_and_time, scratch)
     }
 
     pub fn import_removal(

@@ -3,29 +3,39 @@
 //! The source scans its tables once, and notes each key that changes behind the cursor. It sends those keys again, in
 //! *passes*, until a pass during which the slots are paused leaves none. The records are those of a checkpoint.
 //!
-//! An export is not replicated state: only the source's leader has one. An import is.
+//! A large value goes in patches (`data/value/patch.rs`). Its turn in a pass is one sweep, which sends only what the
+//! target lacks, and lasts as many steps as that takes.
+//!
+//! An export is not replicated state: only the source's leader has one. `import.rs` is the target's side.
 
-use foldhash::HashSet;
+#[cfg(test)]
+mod tests;
 
-use crate::base::limits::{DATABASES, MOVE_CHANGED_BYTES_MAX, MOVE_STEP_BYTES};
+use foldhash::{HashMap, HashSet};
+
+use crate::base::limits::{
+    MOVE_CHANGED_BYTES_MAX, MOVE_CHANGED_BYTES_SOFT, MOVE_STEP_BYTES,
+    SNAPSHOT_WHOLE_VALUE_BYTES_MAX,
+};
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
-use crate::data::value::chunk::{self, EntryRecord};
-use crate::data::value::{DeserializeError, SampleRound};
+use crate::data::value::chunk::{self, EntryHead};
+use crate::data::value::{PatchBudget, PatchWriter};
 
-use super::entry::{Entry, EntryRef};
-use super::snapshot::decode_entry_with;
-use super::table::Hash64;
-use super::{Database, Keyspace, ScanOrderRange};
+use super::Keyspace;
+use super::entry::{AccessClock, Entry, EntryRef};
+use super::table::{Hash64, Table};
 
 /// The memory that a key in a set takes besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 48;
 
-/// Both groups sample the same part of a large value.
-const DIGEST_ROUND: SampleRound = SampleRound {
-    number: 0,
-    limits_elements: true,
-};
+/// What the target can read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExportFormat {
+    WholeValues,
+    /// Patches of large values, and access clocks.
+    Patches,
+}
 
 /// One database's part of an export, if one is running.
 #[derive(Default)]
@@ -40,6 +50,9 @@ struct DatabaseExport {
     changed_bytes: usize,
     /// The changed keys that the current pass has yet to send.
     pass: Vec<Box<[u8]>>,
+    format: ExportFormat,
+    /// The keys whose copies in the target come from patches.
+    patched: HashMap<Box<[u8]>, PatchWriter>,
 }
 
 impl ExportState {
@@ -80,6 +93,8 @@ pub enum ExportStep {
     Scan,
     /// First adds the changed keys to the pass.
     StartPass,
+    /// First adds those that are sent whole.
+    ResendSmallKeys,
     /// Nothing more.
     ContinuePass,
 }
@@ -97,7 +112,7 @@ pub struct ExportProgress {
 }
 
 impl Keyspace {
-    pub fn start_export(&mut self, attempt: u64, slots: &SlotSet) {
+    pub fn start_export(&mut self, attempt: u64, slots: &SlotSet, format: ExportFormat) {
         for database in &mut self.databases {
             database.export.0 = Some(Box::new(DatabaseExport {
                 attempt,
@@ -106,6 +121,8 @@ impl Keyspace {
                 changed: HashSet::default(),
                 changed_bytes: 0,
                 pass: Vec::new(),
+                format,
+                patched: HashMap::default(),
             }));
         }
     }
@@ -121,55 +138,38 @@ impl Keyspace {
     }
 
     /// Appends the next records to the chunk `out`. `None` if the export has ended: a database was flushed, or too many
-    /// keys have changed. Visits about `budget` keys. O(budget + one value).
+    /// keys have changed. Visits about `items` keys or members. O(items + one element, or one value that has no patches).
     pub fn export_step(
         &mut self,
-        attempt: u64,
-        (step, mut budget): (ExportStep, usize),
+        (attempt, now_ms): (u64, u64),
+        (step, items): (ExportStep, usize),
         out: &mut Vec<u8>,
     ) -> Option<ExportProgress> {
         let mut progress = ExportProgress::default();
+        let budget = &mut PatchBudget {
+            items,
+            out_bytes: MOVE_STEP_BYTES,
+        };
         for (db, database) in (0..).zip(&mut self.databases) {
             let export = database
                 .export
                 .0
                 .as_mut()
                 .filter(|export| export.attempt == attempt)?;
-            let table = &database.table;
-            if step == ExportStep::StartPass {
-                export.pass.extend(std::mem::take(&mut export.changed));
-                export.changed_bytes = 0;
+            let table = &mut database.table;
+            let heads = Heads {
+                db,
+                format: export.format,
+                assumed_clock: database.access_tracker.assumed_clock(now_ms),
+            };
+            match step {
+                ExportStep::StartPass => export.add_to_pass(true),
+                ExportStep::ResendSmallKeys => export.add_to_pass(false),
+                ExportStep::Scan | ExportStep::ContinuePass => {}
             }
-            while budget > 0
-                && out.len() < MOVE_STEP_BYTES
-                && let Some(key) = export.pass.pop()
-            {
-                budget -= 1;
-                match table.get(table.hash(&key), &key) {
-                    Some(entry) => put_entry(out, db, entry),
-                    None => chunk::put_removed_key(out, db, &key),
-                }
-            }
-            if step == ExportStep::Scan
-                && let Some(cursor) = export.cursor
-                && budget > 0
-                && out.len() < MOVE_STEP_BYTES
-            {
-                let mut entries = Vec::new();
-                let next = table.scan(cursor, budget, |entry| {
-                    budget = budget.saturating_sub(1);
-                    entries.extend(
-                        Some(entry).filter(|entry| export.slots.contains(slot_of(entry.key()))),
-                    );
-                });
-                export.cursor = Some(next).filter(|next| *next != 0);
-                // Large values wait for later steps.
-                for entry in entries {
-                    match out.len() < MOVE_STEP_BYTES {
-                        true => put_entry(out, db, entry),
-                        false => export.pass.push(entry.key().into()),
-                    }
-                }
+            export.continue_pass(table, heads, budget, out);
+            if step == ExportStep::Scan && !budget.is_spent(out) {
+                export.continue_scan(table, heads, budget, out);
             }
             let unscanned =
                 |cursor: u64| ((u128::from(!cursor) * table.len() as u128) >> 64) as u64 + 1;
@@ -180,93 +180,151 @@ impl Keyspace {
         }
         Some(progress)
     }
+}
 
-    /// The version of the last flush of any database.
-    pub fn last_flush_version(&self) -> u64 {
-        let versions = self
-            .databases()
-            .map(|database| database.tombstones.last_flush_version());
-        versions.max().unwrap_or(0)
+impl DatabaseExport {
+    /// Adds the changed keys to the pass, ahead of those that it has.
+    fn add_to_pass(&mut self, includes_patched: bool) {
+        self.changed_bytes = 0;
+        for key in std::mem::take(&mut self.changed) {
+            if includes_patched || !self.patched.contains_key(&key) {
+                self.pass.push(key);
+            } else {
+                self.changed_bytes += key.len() + KEY_OVERHEAD_BYTES;
+                self.changed.insert(key);
+            }
+        }
     }
 
-    /// The sum of the digests of the keys of `slots` in `range`, as imports compute it, and the number of keys visited.
-    pub fn move_digest(&mut self, range: ScanOrderRange, slots: &SlotSet) -> (u64, u64) {
-        let (mut sum, mut visited, mut scratch) = (0u64, 0, Vec::new());
-        let (first, last) = range.bounds();
-        for (db, database) in (0..).zip(&mut self.databases) {
-            database.table.for_each_between(first, last, |mut entry| {
-                visited += 1;
-                if slots.contains(slot_of(entry.view().key())) {
-                    sum =
-                        sum.wrapping_add(entry.modify(|entry| digest_of(db, entry, &mut scratch)));
+    fn continue_pass(
+        &mut self,
+        table: &mut Table,
+        heads: Heads,
+        budget: &mut PatchBudget,
+        out: &mut Vec<u8>,
+    ) {
+        while !budget.is_spent(out)
+            && let Some(key) = self.pass.pop()
+        {
+            let is_sweeping = match table.slot(table.hash(&key), &key) {
+                Some(mut slot) => {
+                    slot.modify(|entry| self.put_key(&key, entry, heads, budget, out))
                 }
-            });
+                None => {
+                    self.patched.remove(&key);
+                    chunk::put_removed_key(out, heads.db, &key);
+                    false
+                }
+            };
+            budget.charge_item();
+            if is_sweeping {
+                self.pass.push(key);
+                // A sweep may take long enough for the names of the other changed keys to reach their limit.
+                if self.changed_bytes as u64 > MOVE_CHANGED_BYTES_SOFT {
+                    self.add_to_pass(false);
+                }
+            }
         }
-        (sum, visited)
     }
 
-    /// Stores an exported key at `version`, without any event. Returns by how much the sum of the digests changes.
-    ///
-    /// # Errors
-    /// The record is malformed.
-    pub fn import_entry(
+    /// Appends the entry or its next patch. Returns whether more patches are due in this pass.
+    fn put_key(
         &mut self,
-        record: &EntryRecord<'_>,
-        (version, now_ms): (u64, u64),
-        scratch: &mut Vec<u8>,
-    ) -> Result<u64, DeserializeError> {
-        let database = self.database_for_import(record.db)?;
-        let meta = database.metadata_for_new_entry(record.expires_at_ms, version, now_ms);
-        let mut entry = decode_entry_with(record, meta)?;
-        let removed = database
-            .unlink(record.key)
-            .map_or(0, |mut old| digest_of(record.db, &mut old, scratch));
-        let added = digest_of(record.db, &mut entry, scratch);
-        database.put_entry(entry);
-        Ok(added.wrapping_sub(removed))
-    }
-
-    /// Like [`Keyspace::import_entry`], for a key that the source has removed.
-    ///
-    /// # Errors
-    /// There is no such database.
-    pub fn import_removal(
-        &mut self,
-        db: u8,
         key: &[u8],
-        scratch: &mut Vec<u8>,
-    ) -> Result<u64, DeserializeError> {
-        let database = self.database_for_import(db)?;
-        let Some(mut old) = database.unlink(key) else {
-            return Ok(0);
+        entry: &mut Entry,
+        heads: Heads,
+        budget: &mut PatchBudget,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let (head, is_large) = (
+            heads.head_of(key, entry.view()),
+            heads.needs_patches(entry.view()),
+        );
+        let mut writer = self.patched.remove_entry(key);
+        let is_outdated = |(_, writer): &mut (_, PatchWriter)| {
+            !entry
+                .patchable_mut()
+                .is_some_and(|value| writer.is_for(value))
         };
-        database.record_removal(key);
-        Ok(digest_of(db, &mut old, scratch).wrapping_neg())
+        // The key has another value, so it gets another turn. Starting over in this one might never end.
+        if writer
+            .take_if(is_outdated)
+            .is_some_and(|(_, writer)| writer.is_sweeping())
+        {
+            return false;
+        }
+        if let Some(value) = entry.patchable_mut()
+            && let Some((key, mut writer)) = writer.or_else(|| {
+                let started = is_large.then(|| PatchWriter::start(value))??;
+                Some((key.into(), started))
+            })
+        {
+            chunk::put_patch(out, head, |out| writer.write(value, budget, out));
+            let is_sweeping = writer.is_sweeping();
+            self.patched.insert(key, writer);
+            return is_sweeping;
+        }
+        heads.put_entry(entry.view(), out);
+        false
     }
 
-    fn database_for_import(&mut self, db: u8) -> Result<&mut Database, DeserializeError> {
-        match usize::from(db) < DATABASES {
-            true => Ok(self.db_mut(db.into())),
-            false => Err(DeserializeError("no such database")),
+    fn continue_scan(
+        &mut self,
+        table: &Table,
+        heads: Heads,
+        budget: &mut PatchBudget,
+        out: &mut Vec<u8>,
+    ) {
+        let Some(cursor) = self.cursor else {
+            return;
+        };
+        let next = table.scan(cursor, budget.items, |entry| {
+            budget.charge_item();
+            if self.slots.contains(slot_of(entry.key())) {
+                // Large values wait for later steps.
+                match out.len() < budget.out_bytes && !heads.needs_patches(entry) {
+                    true => heads.put_entry(entry, out),
+                    false => self.pass.push(entry.key().into()),
+                }
+            }
+        });
+        self.cursor = Some(next).filter(|next| *next != 0);
+    }
+}
+
+/// Describes the entries of one database to the target.
+#[derive(Clone, Copy)]
+struct Heads {
+    db: u8,
+    format: ExportFormat,
+    assumed_clock: Option<AccessClock>,
+}
+
+impl Heads {
+    fn needs_patches(self, entry: EntryRef<'_>) -> bool {
+        self.format == ExportFormat::Patches && entry.heap_bytes() > SNAPSHOT_WHOLE_VALUE_BYTES_MAX
+    }
+
+    fn head_of<'k>(self, key: &'k [u8], entry: EntryRef<'_>) -> EntryHead<'k> {
+        let clock = entry.clock().or(self.assumed_clock);
+        let clock = clock.filter(|_| self.format == ExportFormat::Patches);
+        EntryHead {
+            db: self.db,
+            key,
+            expires_at_ms: entry.expires_at_ms(),
+            version: clock.map_or(0, AccessClock::to_exported),
         }
     }
-}
 
-fn put_entry(out: &mut Vec<u8>, db: u8, entry: EntryRef<'_>) {
-    chunk::put_entry(
-        out,
-        db,
-        entry.key(),
-        entry.expires_at_ms(),
-        0,
-        entry.value(),
-    );
-}
-
-fn digest_of(db: u8, entry: &mut Entry, scratch: &mut Vec<u8>) -> u64 {
-    let expires_at_ms = entry.view().expires_at_ms();
-    let digest = entry.with_value(|key, value| {
-        chunk::sampled_entry_digest(scratch, db, key, expires_at_ms, value, DIGEST_ROUND)
-    });
-    digest.short_sum()
+    fn put_entry(self, entry: EntryRef<'_>, out: &mut Vec<u8>) {
+        let head = self.head_of(entry.key(), entry);
+        chunk::put_entry(
+            out,
+            head.db,
+            head.key,
+            head.expires_at_ms,
+            head.version,
+            entry.value(),
+        );
+    }
 }

@@ -170,7 +170,7 @@ impl Keyspace {
                 }
                 Record::CancelledPop(pop) => self.unconfirmed_pops.cancel(pop),
                 Record::Catalog(stored) => catalog = Some(stored),
-                Record::RemovedKey { .. } | Record::InheritedRange(_) => {
+                Record::RemovedKey { .. } | Record::InheritedRange(_) | Record::Patch(..) => {
                     return Err(DeserializeError("incremental record in a full snapshot"));
                 }
             }

@@ -86,6 +86,7 @@ impl DecodedSnapshot {
                 }
                 Record::Catalog(_)
                 | Record::InheritedRange(_)
+                | Record::Patch(..)
                 | Record::UnconfirmedPop(_)
                 | Record::CancelledPop(_)
                 | Record::ValueStart(_)

@@ -21,10 +21,14 @@
 //! | 9 value start | value id u64, then an entry record without its value; a value length of all ones is unknown |
 //! | 10 value part | value id u64, part number u32 (big-endian, from 1), length u64, bytes of the serialized value |
 //! | 11 value end | value id u64, part count u32 |
+//! | 12 patch | an entry record with a patch (`patch.rs`) in place of its value |
 //!
 //! Kinds 9 to 11 stand for one entry with a large value, and may span chunks. Only the archive stores them. A shard
 //! writes the parts in any order, among other records (`parts/mod.rs`). A reader of a checkpoint gets them in order,
 //! with nothing in between, and with the value's length.
+//!
+//! Kind 12 occurs only in the pieces of a slot move, from cluster version 4 on. In those pieces the version of an entry
+//! is 0, or from cluster version 4 on the key's access clock plus 2^24.
 //!
 //! Kinds 7 and 8 occur from cluster version 3 on. Every checkpoint has all such records.
 //!
@@ -57,6 +61,7 @@ const UNCONFIRMED_POP: u8 = 7;
 const CANCELLED_POP: u8 = 8;
 const VALUE_START: u8 = 9;
 // 10 and 11 are `VALUE_PART` and `VALUE_END`.
+const PATCH: u8 = 12;
 
 const UNKNOWN_LENGTH: u64 = u64::MAX;
 
@@ -102,6 +107,7 @@ pub enum Record<'c> {
         id: u64,
         part_count: u32,
     },
+    Patch(EntryHead<'c>, &'c [u8]),
 }
 
 /// An entry without its value.
@@ -274,6 +280,13 @@ pub fn put_value_start(out: &mut Vec<u8>, start: ValueStart<'_>) {
     put_entry_head(out, start.head, start.value_len.unwrap_or(UNKNOWN_LENGTH));
 }
 
+/// Appends a patch with the bytes that `write` appends.
+pub fn put_patch(out: &mut Vec<u8>, head: EntryHead<'_>, write: impl FnOnce(&mut Vec<u8>)) {
+    out.push(PATCH);
+    put_entry_head(out, head, 0);
+    put_with_length_at(out, out.len() - head.key.len() - 8, write);
+}
+
 /// An entry's contribution to the digest that replicas compare to detect divergence. Only a sample of a large value is
 /// hashed; `round` selects which part. `bytes` is scratch space.
 pub fn sampled_entry_digest(
@@ -426,6 +439,10 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
                 value,
                 digest_input: &bytes[DIGEST_INPUT_OFFSET..bytes.len() - reader.rest().len()],
             })
+        }
+        PATCH => {
+            let (head, length) = read_entry_head(&mut reader)?;
+            Record::Patch(head, take_long(&mut reader, length)?)
         }
         VALUE_START => {
             let id = reader.u64()?;

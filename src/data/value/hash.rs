@@ -12,7 +12,7 @@ use super::packed::{
     Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, REPACK_MEMBERS_MAX, View, ViewMut,
     records, should_try_repack,
 };
-use super::parts::{Indivisible, ValueSnapshot};
+use super::parts::{Indivisible, Trackable, ValueSnapshot};
 use super::type_tag::TYPE_HASH;
 use super::{Relocator, Value, ValueVariant};
 
@@ -215,6 +215,7 @@ impl Hash {
         let ViewMut::Large(large) = self.0.view_mut() else {
             return;
         };
+        large.fields.mark_changed(field);
         let expiries = large.expiries.get_or_insert_default();
         expiries.set(field, at_ms);
         if expiries.is_empty() {
@@ -291,7 +292,7 @@ impl Hash {
     }
 
     #[inline]
-    fn reports_hashtable(&self) -> bool {
+    pub(super) fn reports_hashtable(&self) -> bool {
         match self.0.view() {
             View::Packed(block) => block.flags() & FLAG_HASHTABLE != 0,
             View::Large(large) => large.reports_hashtable,
@@ -309,6 +310,13 @@ impl Hash {
         match self.reports_hashtable() {
             true => "hashtable",
             false => "listpack",
+        }
+    }
+
+    pub(super) fn large_members(&mut self) -> Option<&mut dyn Trackable> {
+        match self.0.view_mut() {
+            ViewMut::Packed(_) => None,
+            ViewMut::Large(large) => Some(large.fields.container()),
         }
     }
 

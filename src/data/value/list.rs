@@ -2,6 +2,8 @@
 //! large list is a deque of packed nodes, like Redis' quicklist. This is independent of the encoding that
 //! `OBJECT ENCODING` reports.
 
+mod patch;
+
 use std::ops::Range;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;

@@ -11,7 +11,8 @@
 //!   shrinks, and tracks its allocated size.
 //!
 //! A small collection is packed into one allocation (`packed`). A large one has one allocation per member (`members`),
-//! and all its lookup structures point to that one copy. A checkpoint writes a large value in parts (`parts`).
+//! and all its lookup structures point to that one copy. A checkpoint writes a large value in parts (`parts`), and a
+//! slot move copies it in patches (`patch`).
 //!
 //! Commands are in `command/`, and key expiry is in `data/keyspace/`.
 
@@ -33,6 +34,7 @@ mod packed;
 #[cfg(any(test, feature = "sim"))]
 mod part_joiner;
 mod parts;
+mod patch;
 mod receipt;
 mod sample;
 mod score_tree;
@@ -57,6 +59,7 @@ pub use member::Member;
 #[cfg(any(test, feature = "sim"))]
 pub use part_joiner::PartJoiner;
 pub use parts::{Indivisible, PartSink, ValueSnapshot};
+pub use patch::{Patch, PatchBudget, PatchWriter, Patchable};
 pub use receipt::{Fingerprint, Receipt};
 pub use sample::SampleRound;
 pub use serialize::string_from_serialized;

@@ -12,7 +12,7 @@ use super::packed::{
     Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, View, ViewMut, records,
     should_try_repack,
 };
-use super::parts::{Indivisible, ValueSnapshot};
+use super::parts::{Indivisible, Trackable, ValueSnapshot};
 use super::type_tag::TYPE_SET;
 use super::{Member, Relocator, Text, Value, ValueVariant};
 
@@ -249,8 +249,19 @@ impl Set {
         }
     }
 
+    pub(super) fn large_members(&mut self) -> Option<&mut dyn Trackable> {
+        match self.0.view_mut() {
+            ViewMut::Packed(_) => None,
+            ViewMut::Large(large) => Some(large.members.container()),
+        }
+    }
+
+    pub(super) fn serialized_flags(&self) -> u8 {
+        self.reported_encoding() as u8
+    }
+
     fn serialize_header(&self, out: &mut Vec<u8>) {
-        out.push(self.reported_encoding() as u8);
+        out.push(self.serialized_flags());
         put_count(self.len(), out);
     }
 

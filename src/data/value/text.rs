@@ -1,5 +1,7 @@
 //! A byte string in 24 bytes: an integer, up to 22 inline bytes, or a heap pointer.
 
+mod patch;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
@@ -10,7 +12,7 @@ use crate::base::limits::{SNAPSHOT_PART_BYTES, ZERO_COPY_BYTES_MIN};
 use crate::rt::memory::round_up_to_size_class;
 
 use super::field::put_count;
-use super::parts::{Indivisible, Sequence, ValueSnapshot};
+use super::parts::{Indivisible, Sequence, Trackable, ValueSnapshot};
 use super::type_tag::TYPE_STRING;
 use super::{StringRef, Value, ValueVariant};
 
@@ -145,12 +147,16 @@ impl Text {
     /// Converts to the growable representation.
     fn make_growable(&mut self) -> &mut Sequence<Vec<u8>> {
         if !matches!(self.0, Repr::Growable(_)) {
-            let unshared = match &mut self.0 {
-                Repr::Shared(bytes) => bytes.get_mut().map(std::mem::take),
-                _ => None,
+            let (tracker, unshared) = match &mut self.0 {
+                Repr::Shared(bytes) => (bytes.take_tracker(), bytes.get_mut().map(std::mem::take)),
+                _ => (None, None),
             };
             let bytes = unshared.map_or_else(|| self.as_bytes().into_owned(), Vec::from);
-            self.0 = Repr::Growable(Box::new(Sequence::new(bytes)));
+            let mut bytes = Sequence::new(bytes);
+            if let Some(tracker) = tracker {
+                bytes.set_tracker(tracker);
+            }
+            self.0 = Repr::Growable(Box::new(bytes));
         }
         match &mut self.0 {
             Repr::Growable(bytes) => bytes,
@@ -172,7 +178,7 @@ impl Text {
     pub fn update(&mut self, range: Range<usize>, change: impl FnOnce(&mut [u8])) {
         // While a snapshot reads the buffer, making it growable would copy it.
         if let Repr::Shared(shared) = &mut self.0
-            && shared.get_mut().is_none()
+            && shared.is_read_by_snapshot()
             && shared.is_unique()
             && range.end <= shared.len()
         {

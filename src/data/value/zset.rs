@@ -10,7 +10,7 @@ use super::packed::{
     Block, BlockFull, CollectionPtr, Either, PACKED_BYTES_MAX, View, ViewMut, scored,
     should_try_repack,
 };
-use super::parts::{Indivisible, ValueSnapshot};
+use super::parts::{Indivisible, Trackable, ValueSnapshot};
 use super::score_tree::{Item, ScoreTree};
 use super::type_tag::TYPE_SORTED_SET;
 use super::{Relocator, Text, Value, ValueVariant};
@@ -183,7 +183,7 @@ impl SortedSet {
     }
 
     #[inline]
-    fn reports_skiplist(&self) -> bool {
+    pub(super) fn reports_skiplist(&self) -> bool {
         match self.0.view() {
             View::Packed(block) => block.flags() & FLAG_REPORTS_SKIPLIST != 0,
             View::Large(large) => large.reports_skiplist,
@@ -203,6 +203,13 @@ impl SortedSet {
         match self.reports_skiplist() {
             true => "skiplist",
             false => "listpack",
+        }
+    }
+
+    pub(super) fn large_members(&mut self) -> Option<&mut dyn Trackable> {
+        match self.0.view_mut() {
+            ViewMut::Packed(_) => None,
+            ViewMut::Large(large) => Some(large.scores.container()),
         }
     }
 

@@ -187,6 +187,9 @@ impl<'d> SortedRunWriter<'d> {
                     self.run.add(prefix, name, RowContent::Removal);
                     self.run.has_removals = true;
                 }
+                Record::Patch(..) => {
+                    return Err(chunk_error(DeserializeError("a patch in a snapshot")));
+                }
                 Record::InheritedRange(range) => self.layer.inherited_ranges.push(range),
                 Record::Database { db, entries, .. } => {
                     self.expected_entries += entries;

@@ -8,6 +8,8 @@
 //! - `unowned`: how a group drops the keys that belong to the other group after a split.
 //! - `moves`: `RAFT MOVE` under load, with crashes, and when it is refused.
 //! - `move_clients`: blocked clients, `WATCH`, tracking, unconfirmed pops and backups across a move.
+//! - `large_keys`: moves of large keys that change meanwhile.
+//! - `memory`: splits, moves and drains under `maxmemory`.
 //! - `scaling`: from one group to three and back, with `quorate rebalance` and `RAFT RETIRE`.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `scope`, `scope_blocking`, `scope_events`, `scope_transactions`: `keyspace-scope cluster`.
@@ -26,6 +28,8 @@ mod commands;
 mod disasters;
 mod failover;
 mod generations;
+mod large_keys;
+mod memory;
 mod move_clients;
 pub mod moves;
 mod outages;

@@ -10,7 +10,7 @@ use crate::cluster::client::WorkloadRun;
 use crate::cluster::registers;
 use crate::kit::{ChildProgram, Cluster, NodeExit, eventually, program};
 
-fn rebalance(cluster: &Cluster, options: &str) -> NodeExit {
+pub fn rebalance(cluster: &Cluster, options: &str) -> NodeExit {
     let line = format!("rebalance {} {options}", cluster.address(0));
     run_tool(
         cluster,

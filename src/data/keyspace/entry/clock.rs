@@ -42,6 +42,15 @@ impl AccessClock {
         (self.0 as u8).saturating_sub(decay.min(255) as u8)
     }
 
+    /// The clock as a slot move sends it, which is never 0.
+    pub(in crate::data::keyspace) fn to_exported(self) -> u64 {
+        u64::from(self.0) | 1 << LRU_SECONDS_BITS
+    }
+
+    pub(in crate::data::keyspace) fn from_exported(number: u64) -> Option<AccessClock> {
+        (number != 0).then_some(AccessClock(number as u32 & ((1 << LRU_SECONDS_BITS) - 1)))
+    }
+
     #[inline]
     pub(in crate::data::keyspace) fn to_bytes(self) -> [u8; 3] {
         let [a, b, c, _] = self.0.to_le_bytes();

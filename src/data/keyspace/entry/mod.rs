@@ -28,8 +28,8 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
 use crate::data::value::{
-    Hash, Indivisible, List, NonStringValue, Relocator, Set, SortedSet, Stream, StringRef, Text,
-    Value, ValueSnapshot, ValueVariant,
+    Hash, Indivisible, List, NonStringValue, Patchable, Relocator, Set, SortedSet, Stream,
+    StringRef, Text, Value, ValueSnapshot, ValueVariant,
 };
 
 use shape::{
@@ -346,6 +346,18 @@ impl Entry {
     ) -> Result<(), Indivisible> {
         let structure = self.structure_mut::<K>().ok_or(Indivisible)?;
         structure.add_to_snapshot(snapshot)
+    }
+
+    /// `None` for a custom value, and for a string that is stored inline.
+    pub fn patchable_mut(&mut self) -> Option<&mut dyn Patchable> {
+        Some(match self.view().shape().type_tag {
+            HEAP_STRING => self.text_mut(),
+            LIST => self.structure_mut::<List>()?,
+            SET => self.structure_mut::<Set>()?,
+            HASH => self.structure_mut::<Hash>()?,
+            SORTED_SET => self.structure_mut::<SortedSet>()?,
+            _ => self.structure_mut::<Stream>()?,
+        })
     }
 
     /// Calls `visit` with the key and the value, which is temporarily presented as a [`Value`].

@@ -17,7 +17,7 @@ use crate::base::limits::{
 };
 
 use super::defrag::{Relocator, STEP_ITEMS};
-use super::parts::{Indivisible, Sequence, ValueSnapshot};
+use super::parts::{Indivisible, Sequence, Trackable, ValueSnapshot};
 
 use index::{IndexSlot, MemberIndex};
 use paged_vec::PagedVec;
@@ -218,6 +218,17 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
     /// The total bytes allocated. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
         self.records.heap_bytes() + self.index.heap_bytes() + self.record_bytes
+    }
+
+    pub(super) fn container(&mut self) -> &mut dyn Trackable {
+        &mut self.records
+    }
+
+    /// Makes a move send the member `name` again.
+    #[inline]
+    pub(super) fn mark_changed(&self, name: &[u8]) {
+        let find = || Some(self.find(hash(name), name)?.position as usize);
+        self.records.mark_changed(find);
     }
 
     /// Appends the members to `snapshot`, each as `serialize` writes it.

@@ -1,4 +1,4 @@
-//! A container that its owner can share with one snapshot. The owner reads without a lock.
+//! A container that its owner can share with one snapshot, and whose changes one move can track. The owner reads without a lock.
 
 use std::cell::UnsafeCell;
 use std::fmt;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::base::sync::Mutex;
 use crate::rt::discard;
 
+use super::changes::{ChangeTracker, Changes, Trackable, TrackerLink};
 use super::{Indivisible, PartWriter, Section, ValueSnapshot};
 
 /// A container `T`. While a snapshot reads it, `P` tracks which parts are written.
@@ -15,7 +16,7 @@ pub struct CopyOnWrite<T, P>(State<T, P>);
 
 enum State<T, P> {
     Exclusive(T),
-    /// The container returns to `Exclusive` at the first change after the snapshot has ended.
+    /// The container returns to `Exclusive` at the first change after the snapshot and the tracking have ended.
     Shared(Owner<T, P>),
 }
 
@@ -38,7 +39,10 @@ pub(super) struct Walk<P> {
 }
 
 /// The owner's reference. There is exactly one for each [`Shared`].
-struct Owner<T, P>(Arc<Shared<T, P>>);
+struct Owner<T, P> {
+    shared: Arc<Shared<T, P>>,
+    tracker: Option<TrackerLink>,
+}
 
 /// The snapshot's reference.
 struct Reader<T: Send + 'static, P: Send + 'static> {
@@ -60,10 +64,11 @@ impl<T, P> CopyOnWrite<T, P> {
 }
 
 impl<T: Default, P> CopyOnWrite<T, P> {
-    /// The content, unless a snapshot reads it.
+    /// The content, unless a snapshot reads it. This ends any tracking.
     #[inline]
     pub fn get_mut(&mut self) -> Option<&mut T> {
         if matches!(self.0, State::Shared(_)) {
+            self.take_tracker();
             self.try_unshare();
         }
         match &mut self.0 {
@@ -75,9 +80,26 @@ impl<T: Default, P> CopyOnWrite<T, P> {
     #[cold]
     fn try_unshare(&mut self) {
         if let State::Shared(owner) = &mut self.0
-            && let Some(shared) = Arc::get_mut(&mut owner.0)
+            && owner
+                .tracker
+                .as_ref()
+                .is_none_or(|link| link.strong_count() == 0)
+            && let Some(shared) = Arc::get_mut(&mut owner.shared)
         {
             self.0 = State::Exclusive(std::mem::take(shared.content.get_mut()));
+        }
+    }
+
+    #[inline]
+    pub fn is_read_by_snapshot(&self) -> bool {
+        matches!(&self.0, State::Shared(owner) if Arc::strong_count(&owner.shared) > 1)
+    }
+
+    /// Runs `record` if the container is tracked.
+    #[inline]
+    pub(super) fn record_change(&self, record: impl FnOnce(&mut Changes)) {
+        if let State::Shared(owner) = &self.0 {
+            owner.record_change(record);
         }
     }
 
@@ -105,9 +127,9 @@ impl<T: Default, P> CopyOnWrite<T, P> {
         match &mut self.0 {
             State::Exclusive(content) => change(content, None),
             State::Shared(owner) => {
-                let mut walk = owner.0.walk.lock();
+                let mut walk = owner.shared.walk.lock();
                 // SAFETY: the lock excludes the snapshot, and the mutable borrow of `self` excludes the owner's reads.
-                change(unsafe { &mut *owner.0.content.get() }, walk.as_mut())
+                change(unsafe { &mut *owner.shared.content.get() }, walk.as_mut())
             }
         }
     }
@@ -123,18 +145,69 @@ impl<T: Default, P> CopyOnWrite<T, P> {
         T: Send + Sync + 'static,
         P: Progress<T>,
     {
+        if self.is_read_by_snapshot() {
+            return Err(Indivisible);
+        }
+        let tracker = self.take_tracker();
         let content = std::mem::take(self.get_mut().ok_or(Indivisible)?);
         let writer = snapshot.part_writer(content_bytes);
         let shared = Arc::new(Shared {
             content: UnsafeCell::new(content),
             walk: Mutex::new(Some(Walk { progress, writer })),
         });
-        self.0 = State::Shared(Owner(shared.clone()));
+        self.0 = State::Shared(Owner {
+            shared: shared.clone(),
+            tracker,
+        });
         snapshot.sections.push_back(Box::new(Reader {
             shared: Some(shared),
             finished_walk: None,
         }));
         Ok(())
+    }
+}
+
+impl<T, P> Owner<T, P> {
+    #[cold]
+    #[inline(never)]
+    fn record_change(&self, record: impl FnOnce(&mut Changes)) {
+        if let Some(tracker) = self.tracker.as_ref().and_then(TrackerLink::upgrade) {
+            record(&mut tracker.lock());
+        }
+    }
+}
+
+impl<T: Default, P> Trackable for CopyOnWrite<T, P> {
+    fn set_tracker(&mut self, tracker: TrackerLink) {
+        let tracker = Some(tracker);
+        match &mut self.0 {
+            State::Shared(owner) => owner.tracker = tracker,
+            State::Exclusive(content) => {
+                let shared = Arc::new(Shared {
+                    content: UnsafeCell::new(std::mem::take(content)),
+                    walk: Mutex::new(None),
+                });
+                self.0 = State::Shared(Owner { shared, tracker });
+            }
+        }
+    }
+
+    fn take_tracker(&mut self) -> Option<TrackerLink> {
+        match &mut self.0 {
+            State::Shared(owner) => owner.tracker.take(),
+            State::Exclusive(_) => None,
+        }
+    }
+
+    fn is_tracked_by(&self, tracker: &ChangeTracker) -> bool {
+        let State::Shared(Owner {
+            tracker: Some(link),
+            ..
+        }) = &self.0
+        else {
+            return false;
+        };
+        link.as_ptr() == Arc::as_ptr(tracker)
     }
 }
 
@@ -146,14 +219,14 @@ impl<T, P> Deref for CopyOnWrite<T, P> {
         match &self.0 {
             State::Exclusive(content) => content,
             // SAFETY: only `modify_shared` changes the content, and it needs `self` mutably.
-            State::Shared(owner) => unsafe { &*owner.0.content.get() },
+            State::Shared(owner) => unsafe { &*owner.shared.content.get() },
         }
     }
 }
 
 impl<T, P> Drop for Owner<T, P> {
     fn drop(&mut self) {
-        if let Some(walk) = &mut *self.0.walk.lock() {
+        if let Some(walk) = &mut *self.shared.walk.lock() {
             walk.writer.retain(usize::MAX);
         }
     }

@@ -13,11 +13,14 @@
 //! | [`Pages`] | nodes of a list; blocks and pending entries of a stream | a page |
 //! | [`NameMap`] | expiries of hash fields; idempotent producers | some of the items |
 //!
+//! Sequences and pages also report their changes to a slot move that copies them (`changes.rs`).
+//!
 //! Invariants
 //! - Every part is written exactly once. Parts are numbered from 1, without gaps.
 //! - A snapshot changes no reply, memory figure or iteration order of the value, since replicas take snapshots at
 //!   different times.
 
+mod changes;
 mod copy_on_write;
 mod name_map;
 mod pages;
@@ -25,7 +28,7 @@ pub(super) mod record;
 mod sequence;
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,6 +37,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::base::sync::Mutex;
 use crate::rt::memory::ExemptBytes;
 
+pub(super) use changes::{ChangeTracker, Changes, Splice, Trackable};
 use copy_on_write::CopyOnWrite;
 pub(super) use name_map::NameMap;
 pub(super) use pages::Pages;

@@ -75,6 +75,7 @@ impl<T: Send + Sync + 'static> Pages<T> {
     /// Applies `change` to the page at `index`, which must exist.
     #[inline]
     pub fn update<R>(&mut self, index: usize, change: impl FnOnce(&mut T) -> R) -> R {
+        self.record_change(|changes| changes.pages.on_update(index));
         self.modify(|pages, walk| {
             if let Some(walk) = walk {
                 save(walk, pages, index);
@@ -84,6 +85,7 @@ impl<T: Send + Sync + 'static> Pages<T> {
     }
 
     pub fn insert(&mut self, index: usize, page: T) {
+        self.record_change(|changes| changes.pages.on_insert(index));
         self.modify(|pages, walk| {
             if let Some(walk) = walk {
                 walk.progress.numbers.insert(index, NOT_PENDING);
@@ -97,6 +99,7 @@ impl<T: Send + Sync + 'static> Pages<T> {
     }
 
     pub fn remove(&mut self, index: usize) -> Option<T> {
+        self.record_change(|changes| changes.pages.on_remove(index..index + 1, |_| true));
         self.modify(|pages, walk| {
             if let Some(walk) = walk {
                 save(walk, pages, index);
@@ -109,6 +112,11 @@ impl<T: Send + Sync + 'static> Pages<T> {
 
     /// Frees a range of pages, on another thread if they are many. A snapshot takes over those that it still needs.
     pub fn remove_range(&mut self, range: Range<usize>) {
+        self.record_change(|changes| changes.pages.on_remove(range.clone(), |_| true));
+        self.free_range(range);
+    }
+
+    fn free_range(&mut self, range: Range<usize>) {
         let garbage: Vec<T> = self.modify(|pages, walk| {
             let pages = pages.drain(range.clone());
             let Some(Walk { progress, writer }) = walk else {
@@ -133,6 +141,8 @@ impl<T: Send + Sync + 'static> Pages<T> {
 
     /// Removes the pages in `range` that `should_remove` selects. O(range + distance to the nearer end).
     pub fn remove_matching(&mut self, range: Range<usize>, should_remove: impl Fn(&T) -> bool) {
+        let is_removed = |index: usize| should_remove(&self[index]);
+        self.record_change(|changes| changes.pages.on_remove(range.clone(), is_removed));
         let kept_end = self.modify(|pages, mut walk| {
             let mut kept_end = range.start;
             for index in range.clone() {
@@ -148,7 +158,7 @@ impl<T: Send + Sync + 'static> Pages<T> {
             }
             kept_end
         });
-        self.remove_range(kept_end..range.end);
+        self.free_range(kept_end..range.end);
     }
 
     /// Releases memory if at most a quarter of the capacity is used.

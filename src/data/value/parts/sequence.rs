@@ -70,6 +70,11 @@ impl<T: Default + Send + Sync + 'static> Sequence<T> {
         positions: [Range<usize>; N],
         change: impl FnOnce(&mut T) -> R,
     ) -> R {
+        self.record_change(|changes| {
+            for positions in positions.clone() {
+                changes.items.mark(positions);
+            }
+        });
         self.modify(|content, walk| {
             if let Some(walk) = walk {
                 for positions in positions {
@@ -78,6 +83,16 @@ impl<T: Default + Send + Sync + 'static> Sequence<T> {
             }
             change(content)
         })
+    }
+
+    /// Tells a move that something which it sends with an item has changed. `find` gives the item's position.
+    #[inline]
+    pub fn mark_changed(&self, find: impl FnOnce() -> Option<usize>) {
+        self.record_change(|changes| {
+            if let Some(position) = find() {
+                changes.items.mark(position..position + 1);
+            }
+        });
     }
 
     /// Runs `change`, which may only append items.

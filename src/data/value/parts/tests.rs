@@ -11,7 +11,7 @@ use crate::rt::test_rng::{TestRng, scaled_rounds};
 const NAMES: u64 = 6000;
 
 /// A value type under random commands.
-trait Subject: ValueVariant + Clone {
+pub trait Subject: ValueVariant + Clone {
     fn new() -> Self;
 
     /// Runs a random command, which mostly adds data if `grows`, and otherwise mostly removes some.
@@ -167,27 +167,27 @@ impl Subject for Stream {
     }
 }
 
-fn serialized(value: &Value) -> Vec<u8> {
+pub fn serialized(value: &Value) -> Vec<u8> {
     let mut bytes = Vec::new();
     value.serialize(&mut bytes);
     bytes
 }
 
-fn grown<K: Subject>(rng: &mut TestRng) -> K {
+pub fn grown<K: Subject>(rng: &mut TestRng) -> K {
     let mut value = K::new();
     (0..12_000).for_each(|_| value.mutate(rng, true));
     value
 }
 
 /// A running snapshot with its output.
-struct Run {
+pub struct Run {
     snapshot: ValueSnapshot,
     sink: Arc<PartSink>,
     joiner: PartJoiner,
 }
 
 impl Run {
-    fn start(value: &mut impl ValueVariant) -> Run {
+    pub fn start(value: &mut impl ValueVariant) -> Run {
         let sink = Arc::<PartSink>::default();
         let mut snapshot = ValueSnapshot::new(1, sink.clone());
         value.add_to_snapshot(&mut snapshot).unwrap();
@@ -229,7 +229,7 @@ impl Run {
         }
     }
 
-    fn finish(mut self) -> Value {
+    pub fn finish(mut self) -> Value {
         let bytes = std::iter::repeat_with(|| self.step(4000)).flatten().next();
         Value::deserialize(&mut ByteReader::new(&bytes.unwrap())).unwrap()
     }

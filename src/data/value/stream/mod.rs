@@ -20,6 +20,7 @@ mod id_map;
 mod idempotency;
 mod lag;
 mod packed;
+mod patch;
 mod serialize;
 mod trim;
 

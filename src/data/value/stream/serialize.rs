@@ -42,7 +42,7 @@ impl Stream {
         }
     }
 
-    fn serialize_header(&self, block_count: usize, out: &mut Vec<u8>) {
+    pub(super) fn serialize_header(&self, block_count: usize, out: &mut Vec<u8>) {
         self.last_id.serialize(out);
         self.max_deleted_id.serialize(out);
         out.extend_from_slice(&self.entries_added.to_le_bytes());
@@ -51,6 +51,11 @@ impl Stream {
 
     pub(in crate::data::value) fn serialize(&self, out: &mut Vec<u8>) {
         self.serialize_header_and_blocks(0..self.blocks.len(), out, put_field);
+        self.serialize_tail(out);
+    }
+
+    /// Serializes what follows the blocks.
+    pub(super) fn serialize_tail(&self, out: &mut Vec<u8>) {
         put_count(self.groups.len(), out);
         for (name, group) in &self.groups {
             put_field(name, out);

@@ -10,7 +10,7 @@ use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::base::payload::Payload;
 use crate::base::slot_owners::SlotOwners;
-use crate::catalog::{Import, Move, MovePhase};
+use crate::catalog::{Feature, Import, Move, MovePhase};
 use crate::command::cross_group::{LIST_LOCKS_ID, RESOLVE_ID};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
@@ -25,6 +25,9 @@ use crate::node::groups::move_error::{MoveError, MoveResult, invalid, temporary}
 use crate::node::groups::walk::slot_sizes;
 
 use super::{Moves, run_move_step};
+
+/// A target's reply to the start of an import, from cluster version 4 on. Its source may reach that version first.
+pub(super) const ACCEPTS_PATCHES_REPLY: &str = "patches";
 
 /// The reply to `__move` and `__moves`.
 #[derive(Debug, Clone)]
@@ -241,7 +244,10 @@ impl Moves {
                     .is_some_and(|import| import.attempt == attempt);
                 let has_begun = || self.node.catalog().import_of(attempt).is_some();
                 if self.node.wait_until(wait_ms(is_logged), has_begun).await {
-                    return Ok(Reply::Nil);
+                    return Ok(match self.node.catalog().supports(Feature::MovePatches) {
+                        true => text_reply(ACCEPTS_PATCHES_REPLY),
+                        false => Reply::Nil,
+                    });
                 }
                 let catalog = self.node.catalog();
                 catalog

@@ -30,7 +30,7 @@ use crate::raft::MembershipChangeError;
 use crate::rt::{self, net};
 
 use super::Moves;
-use super::calls::parse_reply;
+use super::calls::{ACCEPTS_PATCHES_REPLY, parse_reply};
 use super::source::MoveEvent;
 use super::window::Window;
 
@@ -76,8 +76,8 @@ impl<'a> Attempt<'a> {
     }
 
     pub async fn copy_all_keys(&mut self) -> MoveResult<()> {
-        self.begin_import().await?;
-        self.scan().await?;
+        let accepts_patches = self.begin_import().await?;
+        self.scan(accepts_patches).await?;
         self.send_cached_scripts().await
     }
 
@@ -136,15 +136,19 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Waits until the target accepts this attempt.
-    async fn begin_import(&mut self) -> MoveResult<()> {
+    /// Waits until the target accepts this attempt. Returns whether it can read patches.
+    async fn begin_import(&mut self) -> MoveResult<bool> {
         let (moves, target) = (self.moves, self.outgoing.target);
         let request = Request::from(LeaderRequest::Start(MoveStep::Import {
             source: moves.node.group().id(),
             attempt: self.id,
             slots: self.outgoing.slots.clone(),
         }));
-        while let Err(error) = moves.leader_calls.call_leader(target, &request).await {
+        let reply = loop {
+            let error = match moves.leader_calls.call_leader(target, &request).await {
+                Ok(reply) => break reply,
+                Err(error) => error,
+            };
             self.check_is_current()?;
             if moves.node.map().owners().is_retired(target) {
                 return Err(MoveError::TargetRetired(target));
@@ -155,13 +159,13 @@ impl<'a> Attempt<'a> {
             moves.status.wait_reason.replace(Some(reason));
             moves.status.progress.borrow_mut().1.is_waiting = true;
             rt::sleep(5 * RETRY_INTERVAL).await;
-        }
+        };
         moves.status.wait_reason.take();
         self.started = Instant::now();
-        Ok(())
+        Ok(reply.as_bytes() == Some(ACCEPTS_PATCHES_REPLY.as_bytes()))
     }
 
-    async fn scan(&mut self) -> MoveResult<()> {
+    async fn scan(&mut self, sends_patches: bool) -> MoveResult<()> {
         // The time before which the rate limit allows no further step of the scan.
         let mut due = Instant::now();
         let members = self.moves.node.group().state().members;
@@ -169,7 +173,10 @@ impl<'a> Attempt<'a> {
             1 => &["short-scan"; MOVE_SHORT_STEPS][..],
             _ => &["scan"],
         };
-        let mut steps = &["start"][..];
+        let mut steps: &[&str] = match sends_patches {
+            true => &["start-patches"],
+            false => &["start"],
+        };
         loop {
             let bytes = self.send_steps(steps, false).await?;
             let rate = self.moves.node.catalog().move_limits().bytes_per_s;
@@ -182,7 +189,7 @@ impl<'a> Attempt<'a> {
             loop {
                 // The rate limit does not hold back changed keys, whose names take memory.
                 if self.export.changed_bytes > MOVE_CHANGED_BYTES_SOFT {
-                    self.send_pass(None).await?;
+                    self.resend_small_keys().await?;
                 }
                 let remaining = due.saturating_duration_since(Instant::now());
                 if remaining.is_zero()
@@ -201,6 +208,18 @@ impl<'a> Attempt<'a> {
             }
             steps = later_steps;
         }
+    }
+
+    /// Sends the changed keys that have no patches, and leaves what the scan has deferred to it.
+    async fn resend_small_keys(&mut self) -> MoveResult<()> {
+        let deferred_keys = self.export.pass_keys;
+        self.send_steps(&["resend"], false).await?;
+        while self.export.pass_keys > deferred_keys {
+            self.await_acknowledgements(MOVE_PIECES_IN_FLIGHT_MAX - 1, None)
+                .await?;
+            self.send_steps(&["continue"], false).await?;
+        }
+        Ok(())
     }
 
     /// Sends the scripts that `EVAL` has cached, so that `EVALSHA` on a moved key finds them.
