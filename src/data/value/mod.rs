@@ -29,12 +29,14 @@ mod hash;
 pub mod items;
 mod list;
 mod member;
+mod member_patches;
 mod members;
 mod packed;
 #[cfg(any(test, feature = "sim"))]
 mod part_joiner;
 mod parts;
 mod patch;
+mod patch_reader;
 mod receipt;
 mod sample;
 mod score_tree;
@@ -59,7 +61,8 @@ pub use member::Member;
 #[cfg(any(test, feature = "sim"))]
 pub use part_joiner::PartJoiner;
 pub use parts::{Indivisible, PartSink, ValueSnapshot};
-pub use patch::{Patch, PatchBudget, PatchWriter, Patchable};
+pub use patch::{PatchBudget, PatchWriter, Patchable};
+pub use patch_reader::Patch;
 pub use receipt::{Fingerprint, Receipt};
 pub use sample::SampleRound;
 pub use serialize::string_from_serialized;

@@ -19,7 +19,6 @@
 //! patch of a stream's sweep ends with the index `u32::MAX`, the serialized type, and what follows the blocks in the
 //! serialized form.
 
-pub(super) mod members;
 #[cfg(test)]
 mod tests;
 
@@ -28,8 +27,6 @@ use std::sync::Arc;
 
 use super::field::{ByteReader, DeserializeError, put_count};
 use super::parts::{ChangeTracker, Changes, Trackable};
-use super::type_tag::{TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STREAM, TYPE_STRING};
-use super::{Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 
 pub(super) const MISMATCH: DeserializeError = DeserializeError("a patch does not fit its value");
 
@@ -112,50 +109,6 @@ impl PatchWriter {
         }
         out.extend([std::mem::take(&mut self.is_first).into(), value.type_tag()]);
         self.is_sweeping = !value.write_patch(changes, budget, out);
-    }
-}
-
-/// A patch that has arrived.
-pub struct Patch<'c> {
-    /// It applies to an empty value, whatever its key holds.
-    pub is_first: bool,
-    type_tag: u8,
-    content: &'c [u8],
-}
-
-impl<'c> Patch<'c> {
-    /// # Errors
-    /// The patch is truncated.
-    pub fn parse(bytes: &'c [u8]) -> Result<Patch<'c>, DeserializeError> {
-        let mut reader = ByteReader::new(bytes);
-        Ok(Patch {
-            is_first: reader.byte()? != 0,
-            type_tag: reader.byte()?,
-            content: reader.rest(),
-        })
-    }
-
-    /// # Errors
-    /// The patch has an unknown type.
-    pub fn empty_value(&self) -> Result<Value, DeserializeError> {
-        Ok(match self.type_tag {
-            TYPE_STRING => Text::from_bytes(b"").into_value(),
-            TYPE_LIST => List::default().into_value(),
-            TYPE_SET => Set::default().into_value(),
-            TYPE_HASH => Hash::default().into_value(),
-            TYPE_SORTED_SET => SortedSet::default().into_value(),
-            TYPE_STREAM => Stream::default().into_value(),
-            _ => return Err(MISMATCH),
-        })
-    }
-
-    /// # Errors
-    /// See [`Patchable::apply_patch`].
-    pub fn apply_to(&self, value: Option<&mut dyn Patchable>) -> Result<(), DeserializeError> {
-        let value = value.filter(|value| value.type_tag() == self.type_tag);
-        value
-            .ok_or(MISMATCH)?
-            .apply_patch(&mut ByteReader::new(self.content))
     }
 }
 

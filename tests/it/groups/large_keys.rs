@@ -150,7 +150,7 @@ fn a_half_copied_key_survives_checkpoints_and_restarts_of_the_target() {
 }
 
 #[test]
-fn a_half_copied_key_is_sent_anew_after_the_source_is_killed() {
+fn a_half_copied_key_is_sent_again_after_the_source_is_killed() {
     let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2, 1]);
     let [low, high] = two_groups(&mut cluster);
     fill_both(&mut cluster.connect(low));

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::data::value::parts::tests::{Run, Subject, grown, serialized};
-use crate::data::value::{EncodingLimits, StreamId};
+use crate::data::value::type_tag::TYPE_STRING;
+use crate::data::value::{
+    EncodingLimits, Hash, List, Patch, Set, SortedSet, Stream, StreamId, Text, Value, ValueVariant,
+};
 use crate::rt::test_rng::{TestRng, scaled_rounds};
 
 struct Transfer {

@@ -1,11 +1,11 @@
-//! Patches of sets, hashes and sorted sets, which put a member at a position.
+//! Patches of sets, hashes and sorted sets (`patch.rs`), which put a member at a position.
 
-use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
-use crate::data::value::parts::{Changes, Trackable};
-use crate::data::value::type_tag::{TYPE_HASH, TYPE_SET, TYPE_SORTED_SET};
-use crate::data::value::{EncodingLimits, Hash, Set, SortedSet};
+use super::field::{ByteReader, DeserializeError, put_count, put_field};
+use super::parts::{Changes, Trackable};
+use super::type_tag::{TYPE_HASH, TYPE_SET, TYPE_SORTED_SET};
+use super::{EncodingLimits, Hash, Set, SortedSet};
 
-use super::{MISMATCH, PatchBudget, Patchable};
+use super::patch::{MISMATCH, PatchBudget, Patchable};
 
 const NO_EXPIRY: u64 = u64::MAX;
 

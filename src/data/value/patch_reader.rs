@@ -1,0 +1,50 @@
+//! Applies a patch (`patch.rs`) to the copy of a value.
+
+use super::field::{ByteReader, DeserializeError};
+use super::patch::{MISMATCH, Patchable};
+use super::type_tag::{TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STREAM, TYPE_STRING};
+use super::{Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
+
+/// A patch that has arrived.
+pub struct Patch<'c> {
+    /// It applies to an empty value, whatever its key holds.
+    pub is_first: bool,
+    type_tag: u8,
+    content: &'c [u8],
+}
+
+impl<'c> Patch<'c> {
+    /// # Errors
+    /// The patch is truncated.
+    pub fn parse(bytes: &'c [u8]) -> Result<Patch<'c>, DeserializeError> {
+        let mut reader = ByteReader::new(bytes);
+        Ok(Patch {
+            is_first: reader.byte()? != 0,
+            type_tag: reader.byte()?,
+            content: reader.rest(),
+        })
+    }
+
+    /// # Errors
+    /// The patch has an unknown type.
+    pub fn empty_value(&self) -> Result<Value, DeserializeError> {
+        Ok(match self.type_tag {
+            TYPE_STRING => Text::from_bytes(b"").into_value(),
+            TYPE_LIST => List::default().into_value(),
+            TYPE_SET => Set::default().into_value(),
+            TYPE_HASH => Hash::default().into_value(),
+            TYPE_SORTED_SET => SortedSet::default().into_value(),
+            TYPE_STREAM => Stream::default().into_value(),
+            _ => return Err(MISMATCH),
+        })
+    }
+
+    /// # Errors
+    /// See [`Patchable::apply_patch`].
+    pub fn apply_to(&self, value: Option<&mut dyn Patchable>) -> Result<(), DeserializeError> {
+        let value = value.filter(|value| value.type_tag() == self.type_tag);
+        value
+            .ok_or(MISMATCH)?
+            .apply_patch(&mut ByteReader::new(self.content))
+    }
+}
