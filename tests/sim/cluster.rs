@@ -44,6 +44,10 @@ pub struct ClusterSetup {
     pub split_parent_cohorts: &'static [usize],
     /// An operator moves slots between the groups, once all splits are complete.
     pub has_slot_moves: bool,
+    /// Another operator moves slots while splits are pending. Needs `has_slot_moves`.
+    pub moves_during_splits: bool,
+    /// The run ends with draining and retiring every group but 0. Needs `has_slot_moves`.
+    pub retires_groups: bool,
     /// `keyspace-scope` is `cluster`, and a client checks the commands that cover all slots.
     pub is_cluster_scope: bool,
     /// Adds the clients and faults of the module `transactions`. Needs `is_cluster_scope`.
@@ -150,7 +154,8 @@ pub struct Machine {
     pub should_join: Cell<bool>,
     /// Command-line options that replace the default ones for bootstrapping or joining.
     pub option_overrides: RefCell<Option<String>>,
-    /// A forced recovery has superseded this machine's data, so its node may stop and refuse to start.
+    /// A forced recovery has superseded this machine's data, or its group is being retired. So its node may stop and
+    /// refuse to start.
     pub is_superseded: Cell<bool>,
     /// The node has stopped or refused to start, because its split was aborted or a forced recovery excluded it.
     pub is_fenced: Cell<bool>,
@@ -293,6 +298,7 @@ impl Cluster {
             > machine.split_aborts_at_last_wipe.get();
         // A learner of an aborted split may learn of the next attempt before it learns of the abort.
         let is_expected = reason.contains("was aborted") && is_aborted
+            || reason.contains("has been retired") && machine.is_superseded.get()
             || reason.contains("without this node") && (is_aborted || machine.is_superseded.get());
         machine.is_fenced.set(is_expected);
         is_expected

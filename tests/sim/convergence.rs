@@ -168,7 +168,7 @@ impl fmt::Display for FinalRequest {
     }
 }
 
-/// Sends the final requests to every data node, each through its own client. If the cluster did not converge, or once a
+/// Sends the final requests to every data node that is in use, each through its own client. If the cluster did not converge, or once a
 /// node has failed to serve, requests are still sent but not retried, because the history checkers can use their
 /// replies.
 ///
@@ -181,7 +181,7 @@ pub async fn check_all_nodes_serve(
     converged: Result<(), String>,
 ) -> Result<(), String> {
     let mut served = converged;
-    for machine in cluster.data_machines() {
+    for machine in cluster.data_machines().filter(|one| !one.is_spare.get()) {
         let result =
             check_machine_serves(machine, worker(machine.number), generations, served.is_ok())
                 .await;

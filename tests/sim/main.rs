@@ -64,6 +64,7 @@ mod reply;
     reason = "exempt: older than this check"
 )]
 mod run;
+mod scaling;
 mod scenarios;
 mod scope;
 mod seeds;

@@ -53,6 +53,8 @@ pub struct MoveCounts {
     pub aborted: u64,
     pub moved_back: u64,
     pub drained_groups: u64,
+    pub started_during_splits: u64,
+    pub retired_groups: u64,
 }
 
 /// The stages of an attempt at a move, at which the simulation injects faults.
@@ -95,6 +97,9 @@ pub struct MoveAmbush(MoveStage, Victims);
 /// Starts the operator, the fault injector, and a client whose keys expire during moves.
 pub fn start(driver: &Rc<SplitDriver>) {
     driver.spawn(run_operator(driver.clone()));
+    if driver.cluster.setup.moves_during_splits {
+        driver.spawn(crate::scaling::move_during_splits(driver.clone()));
+    }
     driver.spawn(watch_stages(driver.clone()));
     driver.spawn(write_expiring_keys(driver.clone()));
     if let Some(MoveAmbush(MoveStage::Paused, _)) = driver.cluster.setup.move_ambush {
@@ -129,7 +134,7 @@ async fn write_expiring_keys(driver: Rc<SplitDriver>) {
     }
 }
 
-fn count(cluster: &Cluster, change: impl FnOnce(&mut MoveCounts)) {
+pub fn count(cluster: &Cluster, change: impl FnOnce(&mut MoveCounts)) {
     let mut counts = cluster.move_counts.get();
     change(&mut counts);
     cluster.move_counts.set(counts);
@@ -172,7 +177,7 @@ fn is_partition(owners: &BTreeMap<u16, SlotSet>) -> bool {
 }
 
 /// Runs `RAFT arguments` on a random data node, and returns whether it replied with success.
-async fn run_command(cluster: &Cluster, arguments: String) -> bool {
+pub async fn run_command(cluster: &Cluster, arguments: String) -> bool {
     let machine = pick(&Vec::from_iter(cluster.data_machines()));
     let (sender, outcome) = oneshot::channel();
     let sent = arguments.clone();
@@ -184,9 +189,15 @@ async fn run_command(cluster: &Cluster, arguments: String) -> bool {
     outcome == Ok(Ok(()))
 }
 
+pub fn move_arguments(slots: SlotRange, target: u16, may_evict: bool) -> String {
+    let option = if may_evict { " EVICT" } else { "" };
+    format!("MOVE {} {} TO {target}{option}", slots.start, slots.end - 1)
+}
+
 /// Repeats a move until `target` owns `slots`. If `aborts_first`, tries to abort the first move that starts.
 async fn move_slots(cluster: &Cluster, slots: SlotRange, target: u16, mut aborts_first: bool) {
-    let arguments = format!("MOVE {} {} TO {target}", slots.start, slots.end - 1);
+    let is_full = cluster.setup.is_memory_full;
+    let arguments = move_arguments(slots, target, is_full);
     let is_owner =
         async || SlotSet::from(slots).is_subset(&wait_for_stable_owners(cluster).await[&target]);
     if is_owner().await {
@@ -195,6 +206,10 @@ async fn move_slots(cluster: &Cluster, slots: SlotRange, target: u16, mut aborts
     loop {
         if !run_command(cluster, arguments.clone()).await {
             sleep_random_ms(50, 300).await;
+            // A full target may have too little to evict.
+            if is_full && sim::below(4) == 0 {
+                return;
+            }
         } else if std::mem::take(&mut aborts_first) {
             sleep_random_ms(0, pick(&[1, 10, 50])).await;
             abort_moves(cluster).await;
@@ -397,7 +412,7 @@ pub fn plan(seed: u64) -> Plan {
     (setup.groups, setup.split_parent_cohorts) = TOPOLOGIES[seed as usize % TOPOLOGIES.len()];
     setup.nodes = 3 * (setup.groups + setup.split_parent_cohorts.len() as u64);
     setup.has_witness &= setup.groups == 1;
-    // A target whose memory is full refuses every move.
+    // The module `scaling` has the plans with full memory.
     (setup.has_slot_moves, setup.is_memory_full) = (true, false);
     let fault = |_| MOVE_FAULTS[rng.random_range(0..MOVE_FAULTS.len())];
     plan.split_faults = (0..1 + seed % 3).map(fault).collect();
@@ -407,7 +422,7 @@ pub fn plan(seed: u64) -> Plan {
     plan
 }
 
-fn check_some_move_completed(outcome: RunStats) -> Result<RunStats, String> {
+pub fn check_some_move_completed(outcome: RunStats) -> Result<RunStats, String> {
     match outcome.moves.completed {
         0 => Err(format!("no move completed: {outcome:?}")),
         _ => Ok(outcome),

@@ -101,6 +101,8 @@ impl Plan {
             groups: 1,
             split_parent_cohorts: &[],
             has_slot_moves: false,
+            moves_during_splits: false,
+            retires_groups: false,
             is_cluster_scope: false,
             transactions: None,
             move_ambush: None,
@@ -145,6 +147,8 @@ impl Plan {
                 groups: 1,
                 split_parent_cohorts: &[],
                 has_slot_moves: false,
+                moves_during_splits: false,
+                retires_groups: false,
                 is_cluster_scope: false,
                 transactions: None,
                 move_ambush: None,
@@ -334,6 +338,15 @@ and: {other}"
         };
         // The end of an earlier fault would also end the lasting one.
         rt::sleep(faults_end.saturating_duration_since(Instant::now())).await;
+        if self.setup.retires_groups {
+            crate::scaling::retire_groups(&cluster).await?;
+            let last = |number| worker(number, 600 + number);
+            convergence::check_all_nodes_serve(&cluster, last, generations, Ok(())).await?;
+            return Ok(RunStats {
+                moves: cluster.move_counts.get(),
+                ..stats
+            });
+        }
         // Last, because `INFO` shows values of the real machine, whose lengths change the packets.
         Ok(RunStats {
             has_met_lasting_fault: broken_links::check_lasting_fault(&cluster).await?,
