@@ -171,8 +171,10 @@ pub const MOVE_SHORT_STEPS: usize = 4;
 /// The most pieces of a move that the target has not acknowledged.
 pub const MOVE_PIECES_IN_FLIGHT_MAX: usize = 8;
 
-/// A move keeps fewer pieces in flight once they queue for longer than this: more than the jitter of a commit.
-pub const MOVE_QUEUEING_MS_TARGET: u64 = 50;
+/// A move keeps fewer pieces in flight once they queue for as long as its fastest piece took, within these bounds. The
+/// target's own writes wait that long too. The upper bound is more than the jitter of a distant commit.
+pub const MOVE_QUEUEING_MS_MIN: u64 = 2;
+pub const MOVE_QUEUEING_MS_MAX: u64 = 50;
 
 /// While a move scans the keyspace, keys that have changed since they were sent wait until their names take this much
 /// memory, so that a hot key is not sent at every step.

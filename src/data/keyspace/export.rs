@@ -211,7 +211,13 @@ impl DatabaseExport {
                     slot.modify(|entry| self.put_key(&key, entry, heads, budget, out))
                 }
                 None => {
-                    self.patched.remove(&key);
+                    let head = EntryHead {
+                        db: heads.db,
+                        key: &key,
+                        expires_at_ms: 0,
+                        version: 0,
+                    };
+                    abandon_sweep(self.patched.remove_entry(&key), head, out);
                     chunk::put_removed_key(out, heads.db, &key);
                     false
                 }
@@ -247,10 +253,7 @@ impl DatabaseExport {
                 .is_some_and(|value| writer.is_for(value))
         };
         // The key has another value, so it gets another turn. Starting over in this one might never end.
-        if writer
-            .take_if(is_outdated)
-            .is_some_and(|(_, writer)| writer.is_sweeping())
-        {
+        if abandon_sweep(writer.take_if(is_outdated), head, out) {
             return false;
         }
         if let Some(value) = entry.patchable_mut()
@@ -290,6 +293,18 @@ impl DatabaseExport {
         });
         self.cursor = Some(next).filter(|next| *next != 0);
     }
+}
+
+/// Ends the writer's sweep, and returns whether it had one.
+fn abandon_sweep(
+    patched: Option<(Box<[u8]>, PatchWriter)>,
+    head: EntryHead<'_>,
+    out: &mut Vec<u8>,
+) -> bool {
+    let sweeping = patched.filter(|(_, writer)| writer.is_sweeping());
+    sweeping
+        .map(|(_, writer)| chunk::put_patch(out, head, |out| writer.abandon(out)))
+        .is_some()
 }
 
 /// Describes the entries of one database to the target.

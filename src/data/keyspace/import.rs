@@ -64,7 +64,8 @@ impl Keyspace {
         Ok(added.wrapping_sub(removed))
     }
 
-    /// Like [`Keyspace::import_entry`], for a patch of a large value.
+    /// Like [`Keyspace::import_entry`], for a patch of a large value. The value is left out of the sum during a sweep,
+    /// because its digest takes longer than a patch.
     ///
     /// # Errors
     /// The patch is malformed, or does not fit the value. The key is then removed.
@@ -81,6 +82,7 @@ impl Keyspace {
         let mut old = database.unlink(head.key);
         let removed = old
             .as_mut()
+            .filter(|_| patch.starts_sweep)
             .map_or(0, |old| digest_of(head.db, old, scratch));
         let old = old.filter(|_| !patch.is_first);
         let mut entry = Entry::new(head.key, old.map_or(empty, |old| old.into_value().0), meta);
@@ -93,7 +95,10 @@ impl Keyspace {
             database.record_removal(head.key);
             return applied.map(|()| removed.wrapping_neg());
         }
-        let added = digest_of(head.db, &mut entry, scratch);
+        let added = match patch.ends_sweep {
+            true => digest_of(head.db, &mut entry, scratch),
+            false => 0,
+        };
         database.put_entry(entry);
         Ok(added.wrapping_sub(removed))
     }

@@ -4,7 +4,8 @@
 //! each patch the copy is a valid value, so the target stores, checkpoints and digests it like any other. After a
 //! sweep without changes it equals the original, including the order of its members.
 //!
-//! A patch is a byte that is 1 in the first patch, the value's type (`serialize.rs`), and then:
+//! A patch is a byte of flags (1: the first patch, 2: it starts a sweep, 4: it ends one), the value's type
+//! (`serialize.rs`), and then:
 //!
 //! | type | header | repeated up to the end |
 //! |---|---|---|
@@ -17,7 +18,7 @@
 //!
 //! A splice is the index and the number of the items that it removes, the number that it inserts, and those. The last
 //! patch of a stream's sweep ends with the index `u32::MAX`, the serialized type, and what follows the blocks in the
-//! serialized form.
+//! serialized form. A sweep whose value is gone ends with a first patch of an empty list, which removes the copy.
 
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,11 @@ use std::sync::Arc;
 
 use super::field::{ByteReader, DeserializeError, put_count};
 use super::parts::{ChangeTracker, Changes, Trackable};
+use super::type_tag::TYPE_LIST;
+
+pub(super) const IS_FIRST: u8 = 1;
+pub(super) const STARTS_SWEEP: u8 = 2;
+pub(super) const ENDS_SWEEP: u8 = 4;
 
 pub(super) const MISMATCH: DeserializeError = DeserializeError("a patch does not fit its value");
 
@@ -78,15 +84,15 @@ pub struct PatchWriter {
 }
 
 impl PatchWriter {
-    /// Starts a new copy and its first sweep. `None` if the value can only be sent whole.
+    /// Starts a new copy, whose first patch must be written before the value changes. `None` if the value can only
+    /// be sent whole.
     pub fn start(value: &mut dyn Patchable) -> Option<PatchWriter> {
         let tracker = ChangeTracker::default();
         value.container()?.set_tracker(Arc::downgrade(&tracker));
-        value.start_sweep(&mut tracker.lock());
         Some(PatchWriter {
             tracker,
             is_first: true,
-            is_sweeping: true,
+            is_sweeping: false,
         })
     }
 
@@ -104,11 +110,19 @@ impl PatchWriter {
     /// Appends the next patch of the current sweep, or of a new one. O(budget + pages).
     pub fn write(&mut self, value: &dyn Patchable, budget: &mut PatchBudget, out: &mut Vec<u8>) {
         let changes = &mut *self.tracker.lock();
+        let start = out.len();
+        out.extend([0, value.type_tag()]);
         if !self.is_sweeping {
             value.start_sweep(changes);
+            out[start] = STARTS_SWEEP | (IS_FIRST * u8::from(std::mem::take(&mut self.is_first)));
         }
-        out.extend([std::mem::take(&mut self.is_first).into(), value.type_tag()]);
         self.is_sweeping = !value.write_patch(changes, budget, out);
+        out[start] |= ENDS_SWEEP * u8::from(!self.is_sweeping);
+    }
+
+    /// Appends the patch that ends an unfinished sweep, by replacing the copy with an empty list: with nothing.
+    pub fn abandon(self, out: &mut Vec<u8>) {
+        out.extend([IS_FIRST | ENDS_SWEEP, TYPE_LIST, 0]);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applies a patch (`patch.rs`) to the copy of a value.
 
 use super::field::{ByteReader, DeserializeError};
-use super::patch::{MISMATCH, Patchable};
+use super::patch::{ENDS_SWEEP, IS_FIRST, MISMATCH, Patchable, STARTS_SWEEP};
 use super::type_tag::{TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STREAM, TYPE_STRING};
 use super::{Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 
@@ -9,6 +9,8 @@ use super::{Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 pub struct Patch<'c> {
     /// It applies to an empty value, whatever its key holds.
     pub is_first: bool,
+    pub starts_sweep: bool,
+    pub ends_sweep: bool,
     type_tag: u8,
     content: &'c [u8],
 }
@@ -18,8 +20,11 @@ impl<'c> Patch<'c> {
     /// The patch is truncated.
     pub fn parse(bytes: &'c [u8]) -> Result<Patch<'c>, DeserializeError> {
         let mut reader = ByteReader::new(bytes);
+        let flags = reader.byte()?;
         Ok(Patch {
-            is_first: reader.byte()? != 0,
+            is_first: flags & IS_FIRST != 0,
+            starts_sweep: flags & STARTS_SWEEP != 0,
+            ends_sweep: flags & ENDS_SWEEP != 0,
             type_tag: reader.byte()?,
             content: reader.rest(),
         })

@@ -1,7 +1,7 @@
 //! Tests of an export into another keyspace.
 
 use super::*;
-use crate::data::keyspace::{AccessTracking, ChangeSink, WriteHandle};
+use crate::data::keyspace::{AccessTracking, ChangeSink, ScanOrderRange, WriteHandle};
 use crate::data::value::chunk::{ChunkReader, Record};
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -12,6 +12,7 @@ struct Move {
     target: Keyspace,
     step_bytes_max: usize,
     sent_bytes: usize,
+    digest: u64,
 }
 
 impl Move {
@@ -29,6 +30,7 @@ impl Move {
             target,
             step_bytes_max: 0,
             sent_bytes: 0,
+            digest: 0,
         }
     }
 
@@ -50,13 +52,13 @@ impl Move {
         self.sent_bytes += out.len();
         let mut reader = ChunkReader::new(&out).unwrap();
         while let Some((record, _)) = reader.next_record().unwrap() {
-            match record {
+            let change = match record {
                 Record::Entry(entry) => self.target.import_entry(&entry, at, scratch),
                 Record::Patch(head, patch) => self.target.import_patch((head, patch), at, scratch),
                 Record::RemovedKey { db, key } => self.target.import_removal(db, key, scratch),
                 other => panic!("{other:?}"),
-            }
-            .unwrap();
+            };
+            self.digest = self.digest.wrapping_add(change.unwrap());
         }
         progress.unwrap()
     }
@@ -66,6 +68,8 @@ impl Move {
         while self.step(ExportStep::Scan).unscanned_keys > 0 {}
         self.step(ExportStep::StartPass);
         while self.step(ExportStep::ContinuePass).pass_keys > 0 {}
+        let all = ScanOrderRange::starting_at(0, 0);
+        assert_eq!(self.source.move_digest(all, &SlotSet::all()).0, self.digest);
         let [source, target] = [&self.source, &self.target].map(|keyspace| keyspace.db(0));
         assert_eq!(source.len(), target.len());
         for entry in source.table().iter() {

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::base::limits::{MOVE_PIECES_IN_FLIGHT_MAX, MOVE_QUEUEING_MS_TARGET, MOVE_STEP_BYTES};
+use crate::base::limits::{
+    MOVE_PIECES_IN_FLIGHT_MAX, MOVE_QUEUEING_MS_MAX, MOVE_QUEUEING_MS_MIN, MOVE_STEP_BYTES,
+};
 
 pub(super) struct Window {
     bytes: usize,
@@ -28,15 +30,15 @@ impl Window {
     pub fn on_acknowledged(&mut self, bytes: usize, latency: Duration) {
         let is_first = self.latency_min == Duration::MAX;
         self.latency_min = self.latency_min.min(latency);
-        self.bytes =
-            match latency - self.latency_min > Duration::from_millis(MOVE_QUEUEING_MS_TARGET) {
-                true => (self.bytes / 2).max(MOVE_STEP_BYTES),
-                false if is_first => self.bytes,
-                // The limit keeps a long, fast phase from delaying the reaction to a slow one.
-                false => {
-                    (self.bytes + bytes).min(MOVE_PIECES_IN_FLIGHT_MAX * bytes.max(MOVE_STEP_BYTES))
-                }
-            };
+        let [least, most] = [MOVE_QUEUEING_MS_MIN, MOVE_QUEUEING_MS_MAX].map(Duration::from_millis);
+        self.bytes = match latency - self.latency_min > self.latency_min.clamp(least, most) {
+            true => (self.bytes / 2).max(MOVE_STEP_BYTES),
+            false if is_first => self.bytes,
+            // The limit keeps a long, fast phase from delaying the reaction to a slow one.
+            false => {
+                (self.bytes + bytes).min(MOVE_PIECES_IN_FLIGHT_MAX * bytes.max(MOVE_STEP_BYTES))
+            }
+        };
     }
 }
 
@@ -57,5 +59,8 @@ mod tests {
         assert_eq!(acknowledge(1, 300), 1);
         assert_eq!(acknowledge(100, 310), MOVE_PIECES_IN_FLIGHT_MAX);
         assert_eq!(acknowledge(3, 600), 1);
+        // A near target's clients would notice much less queueing.
+        assert_eq!(acknowledge(100, 1), MOVE_PIECES_IN_FLIGHT_MAX);
+        assert_eq!(acknowledge(3, 11), 1);
     }
 }
