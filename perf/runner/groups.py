@@ -4,6 +4,7 @@ split: the longest wait of clients on all six nodes while three become six. drop
 drop each other's keys, and the latency at the old leader meanwhile; the target is a p99 within twice the calm one.
 move: a slot move under load, against Valkey's atomic migration; the targets are a pause of at most 50 ms, other
 clients' p99 within twice the calm one, a copy as fast as Valkey's, and at most 64 MB more at the source.
+large-move: the move of one busy key of 500 MB; the targets are at most 64 MB more on each side, and waits of 10 ms.
 forward: the latency of a command at a node of another group, with delayed links. cpu: a leader's CPU per request with
 one group and with four. traffic: bytes between idle groups, read with `ss`.
 scope: `keyspace-scope cluster` on three groups; the targets are a full SCAN within twice one group's time, and a
@@ -26,7 +27,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from . import distance, harness, moves, resp, transactions
+from . import distance, harness, large_moves, moves, resp, transactions
 from .distance import CPUS
 from .harness import RANDOM, Server
 
@@ -340,12 +341,16 @@ def move(options: argparse.Namespace) -> None:
     moves.run(options, lambda stack, size: partitioned(stack, options.quorate, 2, CPUS, size=size))
 
 
+def large_move(options: argparse.Namespace) -> None:
+    large_moves.run(options, lambda stack: partitioned(stack, options.quorate, 2, CPUS, size=1))
+
+
 def cross_slot(options: argparse.Namespace) -> None:
     transactions.run(options, lambda stack: partitioned(stack, options.quorate, 3, CPUS), compare)
 
 
 PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic,
-         "scope": scope, "listeners": listeners, "transactions": cross_slot}
+         "scope": scope, "listeners": listeners, "transactions": cross_slot, "large-move": large_move}
 
 
 def main(argv: list[str]) -> int:
@@ -358,6 +363,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--scan-keys", type=int, default=1_000_000, help="in the cluster that is scanned")
     parser.add_argument("--move-copies", type=int, nargs="+", default=[1, 3], help="nodes per group")
     parser.add_argument("--move-rate", default="10mb", help="the slot-move-rate of the limited runs")
+    parser.add_argument("--large-types", nargs="+", choices=large_moves.TYPES, default=list(large_moves.TYPES))
     options = parser.parse_args(argv)
     for part in options.parts:
         PARTS[part](options)
