@@ -78,6 +78,12 @@ pub enum Feature {
     ParallelConfirmation,
     /// A follower of three commits an entry that it and the leader have written.
     SyncNotices,
+    /// A transaction over several groups checks its scripts before it commits, and runs them as they were checked.
+    PreparedScripts,
+    /// A step of a transaction or a move records the positions in other groups' logs that it depends on.
+    LoggedCauses,
+    /// The groups take the checkpoints of a backup at one instant.
+    BackupCuts,
 }
 
 impl Feature {
@@ -119,7 +125,10 @@ impl Feature {
             | Feature::MoveConnection
             | Feature::ReadLease
             | Feature::ParallelConfirmation
-            | Feature::SyncNotices => FOURTH,
+            | Feature::SyncNotices
+            | Feature::PreparedScripts
+            | Feature::LoggedCauses
+            | Feature::BackupCuts => FOURTH,
         }
     }
 

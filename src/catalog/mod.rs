@@ -39,6 +39,7 @@
 //!
 //! The `node` module decides when to propose a catalog change.
 
+mod causes;
 mod change;
 mod code_index;
 pub mod directory;
@@ -74,6 +75,7 @@ use crate::base::slot_set::SlotSet;
 use crate::data::acl::Users;
 use crate::data::value::{Digest, EncodingLimits};
 
+pub use causes::GroupPosition;
 pub use change::{CatalogChange, Row};
 pub use dropped_writes::DroppedWrites;
 pub use feature::Feature;
@@ -114,7 +116,7 @@ pub enum Table {
     Moves = 8,
     /// The locks of transactions over several groups, see `transactions.rs`. From cluster version 3 on.
     Locks = 9,
-    /// The outcomes of such transactions. From cluster version 3 on.
+    /// The outcomes of such transactions, from cluster version 3 on, and the rows of `causes.rs`.
     Decisions = 10,
     /// The `REPLICAOF` source, see `source.rs`.
     Source = 46,

@@ -3,7 +3,7 @@
 //!
 //! | row | value |
 //! |---|---|
-//! | in [`Table::Locks`] | the entry's time (8 bytes), the [`Attempt`], a list of slots, and the `__prepare` command |
+//! | in [`Table::Locks`] | the entry's time (8 bytes), the [`Attempt`], a list of slots, the `__prepare` command, and [`Lock::script_rows`] |
 //! | in [`Table::Decisions`] | the entry's time (8 bytes), the [`Attempt`], and 1 for a commit or 0 for an abort |
 //! | `epoch`, in [`Table::Decisions`] | the lowest epoch of an attempt that may still commit (8 bytes) |
 //!
@@ -51,6 +51,8 @@ pub struct Lock<'c> {
     pub slots: SlotSet,
     /// The encoded `__prepare`, whose commands run if the attempt commits.
     pub command: &'c [u8],
+    /// The encoded catalog rows with which the part's scripts run. Empty without scripts, and below cluster version 4.
+    pub script_rows: &'c [u8],
 }
 
 #[derive(Debug)]
@@ -58,6 +60,10 @@ pub struct Decision {
     pub decided_ms: u64,
     pub attempt: Attempt,
     pub is_commit: bool,
+}
+
+fn is_attempt_id(name: &[u8]) -> bool {
+    name.len() == size_of::<AttemptId>()
 }
 
 fn put_list(list: &[u16], out: &mut Vec<u8>) {
@@ -105,12 +111,21 @@ impl Attempt {
 }
 
 impl Lock<'_> {
+    fn bytes(&self) -> usize {
+        self.command.len() + self.script_rows.len()
+    }
+
     fn decode(mut value: &[u8]) -> Option<Lock<'_>> {
         Some(Lock {
             locked_ms: value.try_get_u64_le().ok()?,
             attempt: Attempt::take(&mut value)?,
             slots: SlotSet::from_slots(take_list(&mut value)?),
-            command: value,
+            command: {
+                // A command starts with its length.
+                let length = u32::from_le_bytes(*value.first_chunk()?);
+                value.split_off(..length as usize)?
+            },
+            script_rows: value,
         })
     }
 }
@@ -176,7 +191,7 @@ impl Catalog {
     pub fn decisions(&self) -> impl Iterator<Item = Decision> {
         let rows = self
             .rows_of(Table::Decisions)
-            .filter(|(name, _)| *name != EPOCH_ROW);
+            .filter(|(name, _)| is_attempt_id(name));
         rows.filter_map(|(_, value)| Decision::decode(value))
     }
 
@@ -209,6 +224,27 @@ impl Catalog {
         )
     }
 
+    /// This catalog with a lock's [`Lock::script_rows`]; `None` if it already has them.
+    ///
+    /// # Errors
+    /// The rows are malformed.
+    pub fn with_script_rows(&self, script_rows: &[u8]) -> Result<Option<Catalog>, String> {
+        if script_rows.is_empty() {
+            return Ok(None);
+        }
+        let rows = CatalogChange::from_bytes(script_rows)?.rows;
+        let is_current = |row: &Row| self.row(row.table, &row.name) == row.value.as_deref();
+        if rows.iter().all(is_current) {
+            return Ok(None);
+        }
+        // Another library may have taken over a function's name.
+        let libraries = self.rows_of(Table::Libraries);
+        let removals = libraries.map(|(name, _)| Row::remove(Table::Libraries, name));
+        let mut catalog = self.clone();
+        catalog.apply_change(change_from_rows(removals.chain(rows)))?;
+        Ok(Some(catalog))
+    }
+
     /// A new group takes no part in its parent's transactions.
     pub(super) fn rows_to_forget_transactions(&self) -> impl Iterator<Item = Row> {
         self.rows_of_tables(Table::is_for_transactions)
@@ -219,8 +255,9 @@ impl Catalog {
     pub(super) fn index_transaction_row(&mut self, row: &Row) -> Option<()> {
         match (row.table, &row.value) {
             (Table::Locks, Some(value)) => {
-                let Lock { slots, command, .. } = Lock::decode(value)?;
-                self.locked_bytes += command.len();
+                let lock = Lock::decode(value)?;
+                self.locked_bytes += lock.bytes();
+                let slots = lock.slots;
                 assert!(!self.is_any_locked(&slots), "a slot is locked twice");
                 self.locked_slots = Some(
                     self.locked_slots()
@@ -234,11 +271,11 @@ impl Catalog {
                         .filter(|_| self.rows_of(Table::Locks).len() > 1);
                     (self.locked_slots, self.locked_bytes) = (
                         locked.map(|locked| locked.difference(&lock.slots)),
-                        self.locked_bytes - lock.command.len(),
+                        self.locked_bytes - lock.bytes(),
                     );
                 }
             }
-            (Table::Decisions, Some(value)) if row.name != EPOCH_ROW => {
+            (Table::Decisions, Some(value)) if is_attempt_id(&row.name) => {
                 drop(Decision::decode(value)?)
             }
             _ => {}
@@ -252,6 +289,7 @@ impl CatalogChange {
         let mut value = [&lock.locked_ms.to_le_bytes()[..], &lock.attempt.to_bytes()].concat();
         put_list(&Vec::from_iter(lock.slots.iter()), &mut value);
         value.put_slice(lock.command);
+        value.put_slice(lock.script_rows);
         change_from_rows([Row::put(Table::Locks, &lock.attempt.id, value)])
     }
 

@@ -5,14 +5,15 @@
 //!
 //! | step | group | effect |
 //! |---|---|---|
-//! | `__prepare attempt part..` | each *participant*, in ascending order | locks the part's slots, and stores it |
-//! | `__decide attempt part..` | the last one, the *decider* | runs its part, and records the commit |
-//! | `__finish id is-commit` | each participant | runs or drops its part, and unlocks |
+//! | `__prepare head part..` | each *participant*, in ascending order | locks the part's slots, and stores it |
+//! | `__decide head part..` | the last one, the *decider* | runs its part, and records the commit |
+//! | `__finish id is-commit [causes]` | each participant | runs or drops its part, and unlocks |
 //! | `__resolve attempt..` | the decider | records an abort for each attempt that it has not decided |
-//! | `__forget ids` | the decider | drops decisions |
+//! | `__forget ids [causes]` | the decider | drops decisions |
 //! | `__collect is-first part..` | all, if nothing is written | a read: runs the part, and hashes its keys' versions |
 //!
 //! A part has the arguments of `__exec`. If a watched key has changed, the step replies with null and does nothing.
+//! For `head`, see [`StepHead`], and for `causes`, `catalog/causes.rs`.
 //!
 //! Invariants
 //! - The first of `__decide` and `__resolve` in the decider's log is the decision. The transaction takes effect there.
@@ -23,10 +24,12 @@
 
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::version;
+use crate::catalog::{Attempt, version};
 use crate::net::resp::Args;
 
 use super::fan_out::{FLUSH_ID, is_part};
+use super::move_step::MoveStep;
+use super::moves::MOVE_STEP_ID;
 use super::spec::{Flags, KeyScope, Keys, Route, Spec};
 use super::transaction::{EXEC_SPEC, for_each_db_key_without_catalog};
 
@@ -47,6 +50,9 @@ pub const COLLECT_ID: u16 = 755;
 pub const LIST_LOCKS_ID: u16 = 756;
 /// `__yield`: stands in for a `__prepare` that must let others go first, and replies with [`LOCKED_REPLY`].
 pub const YIELD_ID: u16 = 757;
+/// `__cut groups`: a read that returns the group's slots, the number of its locks whose decider is one of `groups`, and
+/// the number of those in which it is the first participant.
+pub const CUT_STATE_ID: u16 = 758;
 
 /// What another node gets for a command that has not run because a slot is locked. It is not RESP, so no script can
 /// return it.
@@ -79,17 +85,64 @@ const fn read_step(id: u16, name: &'static str, arity: i32) -> Spec {
 pub(super) const SPECS: &[Spec] = &[
     write_step(PREPARE_ID, "__prepare", -3),
     write_step(DECIDE_ID, "__decide", -3),
-    write_step(FINISH_ID, "__finish", 3),
+    write_step(FINISH_ID, "__finish", -3),
     write_step(RESOLVE_ID, "__resolve", -2),
-    write_step(FORGET_ID, "__forget", 2),
+    write_step(FORGET_ID, "__forget", -2),
     read_step(COLLECT_ID, "__collect", -3),
     read_step(LIST_LOCKS_ID, "__locks", -1),
     read_step(YIELD_ID, "__yield", 1),
+    Spec {
+        version: version::FOURTH,
+        ..read_step(CUT_STATE_ID, "__cut", 2)
+    },
 ];
+
+/// The first argument of `__prepare` and `__decide`: its fields in order. Earlier releases send only the attempt, and
+/// groups below cluster version 4 ignore the rest.
+pub struct StepHead<'a> {
+    pub attempt: Attempt,
+    /// The coordinator's hash of the users and libraries that the part's scripts need. 8 bytes, little-endian.
+    pub script_fingerprint: Option<u64>,
+    pub causes: &'a [u8],
+}
+
+impl<'a> StepHead<'a> {
+    pub fn encode(attempt: &Attempt, script_fingerprint: u64, causes: &[u8]) -> Vec<u8> {
+        [
+            &attempt.to_bytes()[..],
+            &script_fingerprint.to_le_bytes(),
+            causes,
+        ]
+        .concat()
+    }
+
+    pub fn decode(mut bytes: &'a [u8]) -> Option<StepHead<'a>> {
+        let attempt = Attempt::take(&mut bytes)?;
+        let (fingerprint, causes) = bytes.split_first_chunk().unzip();
+        Some(StepHead {
+            attempt,
+            script_fingerprint: fingerprint.copied().map(u64::from_le_bytes),
+            causes: causes.unwrap_or_default(),
+        })
+    }
+}
+
+/// The encoded causes of the command `id`; empty unless it is a step of a transaction or a move.
+pub fn causes_of<'a>(id: u16, args: Args<'a>) -> &'a [u8] {
+    let causes = match id {
+        DECIDE_ID => StepHead::decode(args.get(1)).map(|head| head.causes),
+        FINISH_ID => args.try_get(3),
+        FORGET_ID => args.try_get(2),
+        MOVE_STEP_ID => MoveStep::parse(&Vec::from_iter(args.iter_from(1)))
+            .and_then(|step| args.try_get(1 + step.to_words().len())),
+        _ => None,
+    };
+    causes.unwrap_or_default()
+}
 
 #[inline]
 pub fn is_step(id: u16) -> bool {
-    (PREPARE_ID..=YIELD_ID).contains(&id)
+    (PREPARE_ID..=CUT_STATE_ID).contains(&id)
 }
 
 #[inline]

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::base::slot::slot_of;
+use crate::catalog::Catalog;
 use crate::net::resp::{Args, Error, Token, parse_int, reply_len};
 
+use super::cross_group_scripts::PartScripts;
 use super::multi_shard::MultiShardKind;
 use super::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};
 use super::session::WatchedKey;
@@ -33,6 +35,13 @@ pub struct Part {
     pub slots: Vec<u16>,
     watched_keys: Vec<WatchedKey>,
     commands: Vec<Vec<u8>>,
+}
+
+impl Part {
+    /// See [`StepHead::script_fingerprint`](super::cross_group::StepHead::script_fingerprint).
+    pub fn script_fingerprint(&self, catalog: &Catalog) -> u64 {
+        PartScripts::new(catalog, self.commands.iter().map(Vec::as_slice)).fingerprint()
+    }
 }
 
 /// Where the reply to one of the client's commands comes from.

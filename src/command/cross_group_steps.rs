@@ -1,9 +1,11 @@
 //! Applies the steps of a transaction over several groups.
 
+use std::sync::Arc;
+
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Attempt, CatalogChange, Decision, Lock};
+use crate::catalog::{Attempt, Catalog, CatalogChange, Decision, Feature, Lock};
 use crate::net::resp::{Args, Error, Reply};
 #[cfg(feature = "sim")]
 use crate::rt::sim::{Bug, has_bug};
@@ -11,9 +13,10 @@ use crate::rt::sim::{Bug, has_bug};
 use super::context::Context;
 use super::context::Renames;
 use super::cross_group::{
-    COLLECT_ID, DECIDE_ID, FINISH_ID, FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, MISROUTED_REPLY,
-    PREPARE_ID, RESOLVE_ID, YIELD_ID, key_slots,
+    COLLECT_ID, CUT_STATE_ID, DECIDE_ID, FINISH_ID, FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY,
+    MISROUTED_REPLY, PREPARE_ID, RESOLVE_ID, StepHead, YIELD_ID, causes_of, key_slots,
 };
+use super::cross_group_scripts::PartScripts;
 use super::fan_out::requested_slots;
 use super::mutation::{self, Trailer};
 use super::spec::{Outcome, Spec};
@@ -34,15 +37,14 @@ pub fn run_step(
         FINISH_ID => finish(context, args, run),
         RESOLVE_ID => resolve(context, args),
         FORGET_ID => {
-            context.change_catalog(
-                context
-                    .catalog
-                    .change_to_forget_decisions(args.get(1).as_chunks().0),
-            )?;
+            let catalog = context.catalog;
+            let change = catalog.change_to_forget_decisions(args.get(1).as_chunks().0);
+            context.change_catalog(catalog.with_causes(change, causes_of(FORGET_ID, args)))?;
             Ok(Reply::Ok)
         }
         COLLECT_ID => Ok(collect(context, args, run)),
         LIST_LOCKS_ID => list_locks(context, args),
+        CUT_STATE_ID => cut_state(context.catalog, args),
         YIELD_ID => Ok(Reply::Raw(LOCKED_REPLY.into())),
         id => unreachable!("command {id} is not a step"),
     }
@@ -63,8 +65,28 @@ fn may_run(context: &mut Context<'_>, attempt: &Attempt, part: Args<'_>) -> bool
     !has_key && are_watched_keys_unchanged(context, part)
 }
 
+/// Checks that a part's scripts can run. Returns `None` if this group's users or libraries are not the coordinator's, so
+/// that the attempt must be repeated.
+fn check_scripts<'c>(
+    catalog: &'c Catalog,
+    head: &StepHead<'_>,
+    part: Args<'_>,
+    is_memory_full: bool,
+) -> Result<Option<PartScripts<'c>>, Error> {
+    if !catalog.supports(Feature::PreparedScripts) {
+        return Ok(Some(PartScripts::default()));
+    }
+    let scripts = PartScripts::new(catalog, part.iter_from(2));
+    let expected = head.script_fingerprint;
+    if expected.is_some_and(|expected| expected != scripts.fingerprint()) {
+        return Ok(None);
+    }
+    scripts.check(is_memory_full).map(|()| Some(scripts))
+}
+
 fn prepare(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
-    let (attempt, part, catalog) = (parse_attempt(args.get(1))?, args.skip(1), context.catalog);
+    let head = StepHead::decode(args.get(1)).ok_or(Error::SYNTAX)?;
+    let (attempt, part, catalog) = (&head.attempt, args.skip(1), context.catalog);
     let slots = SlotSet::from_slots(key_slots(&EXEC_SPEC, part));
     // The shard has checked the slots as of the entry's start, but a lock outlasts a pause in the same entry.
     if !catalog
@@ -78,21 +100,26 @@ fn prepare(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     if catalog.is_any_locked(&slots) || !catalog.has_room_for_lock() {
         return Ok(Reply::Raw(LOCKED_REPLY.into()));
     }
-    if !may_run(context, &attempt, part) {
+    if !may_run(context, attempt, part) {
         return Ok(Reply::NullArray);
     }
+    let Some(scripts) = check_scripts(catalog, &head, part, context.is_memory_full)? else {
+        return Ok(Reply::Raw(MISROUTED_REPLY.into()));
+    };
     let lock = Lock {
         locked_ms: context.now_ms,
-        attempt,
+        attempt: head.attempt,
         slots,
         command: args.buffer(),
+        script_rows: &scripts.into_encoded_rows(),
     };
     context.change_catalog(CatalogChange::add_lock(&lock))?;
     Ok(Reply::Ok)
 }
 
 fn decide(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Outcome<'static> {
-    let (attempt, part, catalog) = (parse_attempt(args.get(1))?, args.skip(1), context.catalog);
+    let head = StepHead::decode(args.get(1)).ok_or(Error::SYNTAX)?;
+    let (attempt, part, catalog) = (&head.attempt, args.skip(1), context.catalog);
     if attempt.decider != catalog.group_id() || catalog.is_closed() {
         return Ok(Reply::Raw(MISROUTED_REPLY.into()));
     }
@@ -103,15 +130,18 @@ fn decide(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Out
     if is_aborted {
         return Ok(Reply::Int(catalog.attempt_epoch_min() as i64));
     }
-    if !may_run(context, &attempt, part) {
+    if !may_run(context, attempt, part) {
         return Ok(Reply::NullArray);
     }
-    let commit = Decision {
+    if check_scripts(catalog, &head, part, context.is_memory_full)?.is_none() {
+        return Ok(Reply::Raw(MISROUTED_REPLY.into()));
+    }
+    let commit = CatalogChange::add_decision(&Decision {
         decided_ms: context.now_ms,
-        attempt,
+        attempt: head.attempt,
         is_commit: true,
-    };
-    context.change_catalog(CatalogChange::add_decision(&commit))?;
+    });
+    context.change_catalog(catalog.with_causes(commit, head.causes))?;
     Ok(Reply::Array(run_queued_commands(context, part, run)))
 }
 
@@ -119,7 +149,12 @@ fn finish(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Out
     let Some(lock) = context.catalog.lock(args.get(1)) else {
         return Ok(Reply::NullArray);
     };
-    context.change_catalog(CatalogChange::remove_lock(&lock.attempt.id))?;
+    let unlock = CatalogChange::remove_lock(&lock.attempt.id);
+    context.change_catalog(
+        context
+            .catalog
+            .with_causes(unlock, causes_of(FINISH_ID, args)),
+    )?;
     if args.get(2) != [1] {
         return Ok(Reply::NullArray);
     }
@@ -140,7 +175,14 @@ fn finish(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Out
     (context.is_memory_full, context.is_no_touch) = (header.is_memory_full, header.is_no_touch());
     context.subscriber_counts = mutation::trailer(lock.command, header, Trailer::SubscriberCounts);
     context.renames = Renames::of_command(lock.command, header);
-    Ok(Reply::Array(run_queued_commands(context, part, run)))
+    let as_checked = context.latest_catalog().with_script_rows(lock.script_rows);
+    let as_checked = as_checked.map_err(|reason| Error::new(format!("ERR {reason}")))?;
+    let current = as_checked.and_then(|catalog| context.changed_catalog.replace(Arc::new(catalog)));
+    let replies = run_queued_commands(context, part, run);
+    if current.is_some() {
+        *context.changed_catalog = current;
+    }
+    Ok(Reply::Array(replies))
 }
 
 fn resolve(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
@@ -196,4 +238,16 @@ fn list_locks(context: &Context<'_>, args: Args<'_>) -> Outcome<'static> {
     Ok(Reply::bulk_owned(Vec::from_iter(
         locks.flat_map(|lock| lock.attempt.id),
     )))
+}
+
+fn cut_state(catalog: &Catalog, args: Args<'_>) -> Outcome<'static> {
+    let groups = requested_slots(args)?;
+    let attempts = catalog.locks().map(|lock| lock.attempt);
+    let attempts = Vec::from_iter(attempts.filter(|attempt| groups.contains(attempt.decider)));
+    let is_first = |attempt: &&Attempt| attempt.participants.first() == Some(&catalog.group_id());
+    Ok(Reply::Array(vec![
+        Reply::bulk_owned(catalog.owned_slots().to_string()),
+        Reply::Int(attempts.len() as i64),
+        Reply::Int(attempts.iter().filter(is_first).count() as i64),
+    ]))
 }

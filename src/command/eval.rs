@@ -24,7 +24,9 @@ use super::replicaof::READ_ONLY;
 use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, KeyScope, Keys, Outcome, Spec};
 
-const NO_SCRIPT: Error = Error::from_static("NOSCRIPT No matching script. Please use EVAL.");
+pub(super) const NO_FUNCTION: Error = Error::from_static("ERR Function not found");
+pub(super) const NO_SCRIPT: Error =
+    Error::from_static("NOSCRIPT No matching script. Please use EVAL.");
 
 /// The index of the log entry whose scripts are skipped (`skip-scripts-of-entry`); 0 for none.
 static SKIPPED_ENTRY_INDEX: AtomicU64 = AtomicU64::new(0);
@@ -124,7 +126,7 @@ pub(super) fn run(
         let found =
             found.and_then(|(name, library)| Some((name, library, catalog.library(library)?)));
         let Some((name, library, source)) = found else {
-            return Err(Error::from_static("ERR Function not found"));
+            return Err(NO_FUNCTION);
         };
         let function = source
             .functions
@@ -239,7 +241,7 @@ const OOM_ERROR: Error = Error::from_static(
 
 /// Whether a script's shebang line, such as `#!lua flags=no-writes`, lists the flag `name`. The `lua` module validates
 /// the line's syntax.
-fn has_shebang_flag(body: &[u8], name: &[u8]) -> bool {
+pub(super) fn has_shebang_flag(body: &[u8], name: &[u8]) -> bool {
     let mut lines = body.split(|byte| *byte == b'\n');
     let first = lines.next().filter(|line| line.starts_with(b"#!"));
     let mut words = first.unwrap_or_default().split(|byte| *byte == b' ');

@@ -32,6 +32,7 @@ mod confinement;
 mod context;
 pub mod cross_group;
 mod cross_group_division;
+mod cross_group_scripts;
 mod cross_group_steps;
 pub mod custom;
 mod docs;

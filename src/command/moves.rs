@@ -15,11 +15,12 @@ use crate::data::value::chunk::{self, ChunkReader, PopInfo, Record};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
+use super::cross_group::causes_of;
 use super::group_split::{CATALOG_WRITE_ROUTE, parse_scan_range};
 use super::move_step::MoveStep;
 use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
 
-/// `__move step argument..`: applies a step that changes only the catalog. Returns the group's outgoing move and its
+/// `__move step argument.. [causes]`: applies a step that changes only the catalog. Returns the group's outgoing move and its
 /// import, each null if there is none, and its table of owners.
 pub const MOVE_STEP_ID: u16 = 680;
 /// `__owners table`: merges a table of owners into the group's. A shard that is dropping keys finishes first, because
@@ -54,7 +55,9 @@ pub(super) const SPECS: &[Spec] = &[
         CATALOG_WRITE_ROUTE,
         |context, args| {
             let step = MoveStep::parse(&Vec::from_iter(args.iter_from(1))).ok_or(Error::SYNTAX)?;
-            let change = step.change(context.latest_catalog(), context.version);
+            let (catalog, causes) = (context.latest_catalog(), causes_of(MOVE_STEP_ID, args));
+            let change = step.change(catalog, context.version);
+            let change = change.map(|change| catalog.with_causes(change, causes));
             apply_step(context, change)
         },
     ),

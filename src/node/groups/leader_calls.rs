@@ -14,7 +14,7 @@ use crate::base::limits::{GROUP_DOWN_AFTER_MS, MOVE_CALL_TIMEOUT_MS, MOVE_COMMAN
 use crate::base::payload::Payload;
 use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::AttemptId;
+use crate::catalog::{AttemptId, GroupPosition};
 use crate::command::move_step::{MoveStep, next, words};
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
 use crate::command::{CACHE_SCRIPT_ID, mutation};
@@ -47,6 +47,8 @@ pub enum LeaderRequest {
     Sizes,
     /// Asks for the reply to a transaction's part that the leader has run without the coordinator.
     Resolved(AttemptId),
+    /// Asks for a position in the group's log at or after everything that it has committed.
+    Position,
     /// Makes the group refuse imports.
     Close,
     /// Logs [`MoveStep::Begin`] or [`MoveStep::Import`], or fails with the objection to it.
@@ -66,6 +68,7 @@ impl LeaderRequest {
             },
             b"sizes" => LeaderRequest::Sizes,
             b"resolved" => LeaderRequest::Resolved(u128::to_le_bytes(next(rest)?)),
+            b"position" => LeaderRequest::Position,
             b"close" => LeaderRequest::Close,
             b"begin" | b"import" => LeaderRequest::Start(MoveStep::parse(words)?),
             _ => return None,
@@ -97,6 +100,7 @@ impl From<LeaderRequest> for Request {
             LeaderRequest::Weigh { slots, free } => words("weigh", &[&slots, &free]),
             LeaderRequest::Sizes => words("sizes", &[]),
             LeaderRequest::Resolved(id) => words("resolved", &[&u128::from_le_bytes(id)]),
+            LeaderRequest::Position => words("position", &[]),
             LeaderRequest::Close => words("close", &[]),
             LeaderRequest::Start(step) => step.to_words(),
         };
@@ -116,6 +120,13 @@ impl Request {
             arguments,
             timeout_ms: MOVE_CALL_TIMEOUT_MS,
         }
+    }
+
+    /// A step of a move that depends on another group's log up to `cause`.
+    pub fn after(step: MoveStep, cause: Option<GroupPosition>) -> Request {
+        let mut request = Request::from(step);
+        request.arguments.push(GroupPosition::encode_list(&cause));
+        request
     }
 
     pub fn state() -> Request {
@@ -231,6 +242,21 @@ impl LeaderCalls {
             {
                 return no_response();
             }
+        }
+    }
+
+    /// A position in the log of `group` at or after all that it has told this node. `None` if its leader runs an earlier
+    /// release.
+    pub async fn fetch_position(self: &Rc<Self>, group: u16) -> MoveResult<Option<GroupPosition>> {
+        match self
+            .call_leader(group, &LeaderRequest::Position.into())
+            .await
+        {
+            Ok(reply) => {
+                Ok(GroupPosition::decode_list(reply.as_bytes().unwrap_or_default()).next())
+            }
+            Err(MoveError::Invalid(_)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

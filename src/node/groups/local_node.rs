@@ -13,9 +13,9 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::base::limits::GOSSIP_INTERVAL_MS;
+use crate::base::limits::{GOSSIP_INTERVAL_MS, RECOVERY_EPOCH_STEP};
 use crate::base::retry::Deadline;
-use crate::catalog::{Catalog, SplitAttempt};
+use crate::catalog::{Catalog, GroupPosition, SplitAttempt};
 use crate::command::{by_id, mutation};
 use crate::net::resp::owned::Reply;
 use crate::net::resp::{Error, Failure, Protocol};
@@ -24,7 +24,7 @@ use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::cluster::view::address_of;
 use crate::node::order::remote::{RemoteRequest, decode_replies, decode_reply};
-use crate::raft::{CallError, Group, MembershipChangeError, PeerCall, PeerHandler};
+use crate::raft::{CallError, Group, MembershipChangeError, PeerCall, PeerHandler, epoch_of};
 use crate::rt::{self, net};
 
 use super::usage::PartitioningStats;
@@ -137,6 +137,16 @@ impl LocalNode {
     pub fn is_leader_with_quorum(&self) -> bool {
         let raft_status = self.group().status();
         raft_status.is_leader && raft_status.has_quorum
+    }
+
+    /// The last entry that this node has passed to its shards.
+    pub fn applied_position(&self) -> GroupPosition {
+        let position = self.rpc().sequencer.position();
+        GroupPosition {
+            group: self.group().id(),
+            generation: epoch_of(position.term) / RECOVERY_EPOCH_STEP,
+            index: position.index,
+        }
     }
 
     pub fn has_stopped(&self) -> bool {

@@ -1,13 +1,13 @@
 //! Finds where to cut each group's log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::clock::format_rfc3339;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::AttemptId;
 use crate::storage::archive::{Inventory, RestorableRange};
 
-use super::entries::EntryReader;
+use super::entries::{ArchivedEntry, EntryReader};
 use super::transactions;
 
 /// The position to restore.
@@ -38,11 +38,36 @@ pub struct RestorePlan {
     pub withheld_entries: u64,
     /// The transactions over several groups that are known to have committed before the cuts.
     pub(super) commits: BTreeSet<AttemptId>,
+    /// The groups that were split off after the cuts.
+    pub(super) later_groups: BTreeSet<u16>,
+    time_ms: u64,
+    /// Each group's cut at the target.
+    target_indexes: BTreeMap<u16, u64>,
+    /// The group of `--before-index`, whose cut must not move.
+    exact_group: Option<u16>,
 }
 
 impl Cut {
     pub fn group(&self) -> u16 {
         self.range.folder.group
+    }
+
+    /// The first entry with commands that is left out.
+    fn next_entry(&self) -> Result<Option<ArchivedEntry>, String> {
+        let mut entries = EntryReader::around(&self.range, self.index..self.range.indexes.end);
+        while let Some(entry) = entries.next_entry()? {
+            if entry.index >= self.index {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The index of that entry, or the end of the range.
+    pub(super) fn next_entry_index(&self) -> Result<u64, String> {
+        Ok(self
+            .next_entry()?
+            .map_or(self.range.indexes.end, |entry| entry.index))
     }
 }
 
@@ -56,19 +81,13 @@ impl RestorePlan {
         target: Target,
         partial: Option<&SlotSet>,
     ) -> Result<RestorePlan, String> {
-        let (mut cuts, mut exact) = (Vec::new(), None);
+        let (mut cuts, mut exact, mut later_groups) = (Vec::new(), None, BTreeSet::new());
         let time_ms = match (target, groups) {
             (Target::Until(time_ms), _) => time_ms,
             (Target::Latest, [only]) => {
                 let range = newest_range(only)?;
-                return Ok(RestorePlan {
-                    cuts: vec![Cut {
-                        index: range.indexes.end,
-                        range,
-                    }],
-                    commits: BTreeSet::new(),
-                    withheld_entries: 0,
-                });
+                let index = range.indexes.end;
+                return RestorePlan::at(vec![Cut { index, range }], BTreeSet::new(), 0, None);
             }
             (Target::Latest, _) => latest_common_ms(groups, partial)?,
             (
@@ -90,14 +109,14 @@ impl RestorePlan {
                 } else {
                     0
                 };
-                exact = Some((group, index));
+                exact = Some(group);
                 cuts.push(cut);
                 time_ms
             }
         };
         for inventory in groups
             .iter()
-            .filter(|one| exact.is_none_or(|(group, _)| one.folder.group != group))
+            .filter(|one| exact.is_none_or(|group| one.folder.group != group))
         {
             let ranges = inventory.ranges();
             // Of two timelines with this time, the older is what clients saw then.
@@ -106,7 +125,11 @@ impl RestorePlan {
                 .find(|range| (range.from_ms..=range.until_ms).contains(&time_ms))
             {
                 Some(range) => cuts.push(cut_at_time(range, time_ms)?),
-                None if partial.is_some() || may_have_no_slots(inventory, groups, time_ms) => {}
+                None if partial.is_some() => {}
+                None if may_be_split_off_later(inventory, time_ms) => {
+                    later_groups.insert(inventory.folder.group);
+                }
+                None if has_given_slots_away(inventory, groups, time_ms) => {}
                 None => return Err(uncovered_time_error(inventory, time_ms)),
             }
         }
@@ -114,22 +137,58 @@ impl RestorePlan {
             return Err(uncovered_time_error(&groups[0], time_ms));
         }
         cuts.sort_by_key(Cut::group);
-        let total = |cuts: &[Cut]| cuts.iter().map(|cut| cut.index).sum::<u64>();
-        let total_at_target = total(&cuts);
-        let commits = transactions::keep_atomic(&mut cuts, time_ms)?;
-        match cuts.iter().find(|cut| {
-            exact.is_some_and(|(group, index)| cut.group() == group && cut.index != index)
-        }) {
-            Some(moved) => Err(format!(
-                "that index lies within a transaction over several groups; the nearest is --before-index {}",
-                moved.index
+        RestorePlan::at(cuts, later_groups, time_ms, exact)
+    }
+
+    fn at(
+        cuts: Vec<Cut>,
+        later_groups: BTreeSet<u16>,
+        time_ms: u64,
+        exact_group: Option<u16>,
+    ) -> Result<RestorePlan, String> {
+        let mut plan = RestorePlan {
+            target_indexes: cuts.iter().map(|cut| (cut.group(), cut.index)).collect(),
+            cuts,
+            withheld_entries: 0,
+            commits: BTreeSet::new(),
+            later_groups,
+            time_ms,
+            exact_group,
+        };
+        plan.keep_atomic().map(|()| plan)
+    }
+
+    /// Completes the plan for its current cuts, which it may move back.
+    ///
+    /// # Errors
+    /// The cut that `--before-index` names has moved.
+    pub(super) fn keep_atomic(&mut self) -> Result<(), String> {
+        self.commits = transactions::keep_atomic(&mut self.cuts, self.time_ms)?;
+        let withheld = |cut: &Cut| self.target_indexes[&cut.group()] - cut.index;
+        self.withheld_entries = self.cuts.iter().map(withheld).sum();
+        let is_exact = |cut: &&Cut| Some(cut.group()) == self.exact_group;
+        match self.cuts.iter().find(is_exact) {
+            Some(cut) if withheld(cut) > 0 => Err(format!(
+                "that index lies within a transaction over several groups, or a move; the nearest is --before-index {}",
+                cut.index
             )),
-            None => Ok(RestorePlan {
-                withheld_entries: total_at_target - total(&cuts),
-                cuts,
-                commits,
-            }),
+            _ => Ok(()),
         }
+    }
+
+    /// Leaves out a group whose parent's cut lies before the split.
+    ///
+    /// # Errors
+    /// `--before-index` names that group.
+    pub(super) fn leave_out_later_group(&mut self, group: u16) -> Result<(), String> {
+        if self.exact_group == Some(group) {
+            return Err(format!(
+                "group {group} was split off after that entry, by its parent's clock: choose a later index"
+            ));
+        }
+        self.cuts.retain(|cut| cut.group() != group);
+        self.later_groups.insert(group);
+        Ok(())
     }
 
     /// The stored size of the objects to read.
@@ -147,9 +206,13 @@ impl RestorePlan {
     }
 }
 
-/// Whether the group may have been split off after `time_ms`, or have given its slots away before it. The replay shows
-/// whether the other groups have all slots.
-fn may_have_no_slots(inventory: &Inventory, groups: &[Inventory], time_ms: u64) -> bool {
+/// The replay shows whether the other groups have all slots.
+fn may_be_split_off_later(inventory: &Inventory, time_ms: u64) -> bool {
+    let ranges = inventory.ranges();
+    inventory.folder.group > 0 && ranges.iter().all(|range| time_ms < range.from_ms)
+}
+
+fn has_given_slots_away(inventory: &Inventory, groups: &[Inventory], time_ms: u64) -> bool {
     let others = groups
         .iter()
         .filter(|one| one.folder.group != inventory.folder.group)
@@ -162,11 +225,6 @@ fn may_have_no_slots(inventory: &Inventory, groups: &[Inventory], time_ms: u64) 
         .values()
         .rfind(|head| head.complete_ms < time_ms)
         .is_some_and(|head| head.slots.is_subset(&taken))
-        || inventory.folder.group > 0
-            && inventory
-                .ranges()
-                .iter()
-                .all(|range| time_ms < range.from_ms)
 }
 
 /// The range that reaches the end of the group's archive.
@@ -296,18 +354,9 @@ fn cut_before_index(
 }
 
 /// The last millisecond before the first entry that `cut` leaves out.
-fn time_before(Cut { range, index }: &Cut) -> Result<u64, String> {
-    let segment = range.segments.iter().find(|(name, _)| name.end > *index);
-    let start = segment.map_or(range.indexes.end, |(name, _)| {
-        name.start.max(range.indexes.start)
-    });
-    let mut entries = EntryReader::new(range, start..range.indexes.end);
-    while let Some(entry) = entries.next_entry()? {
-        if entry.index >= *index {
-            return Ok(entry.time_ms.saturating_sub(1));
-        }
-    }
-    Ok(range.until_ms)
+fn time_before(cut: &Cut) -> Result<u64, String> {
+    let entry = cut.next_entry()?;
+    Ok(entry.map_or(cut.range.until_ms, |entry| entry.time_ms.saturating_sub(1)))
 }
 
 fn cut_at_time(range: &RestorableRange, time_ms: u64) -> Result<Cut, String> {

@@ -1,6 +1,6 @@
 //! Replays each group, and writes the result as a data directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use crate::storage::archive::ReplaySettings;
 use crate::storage::checkpoint::{CheckpointPosition, ChunkSink, Store};
 use crate::storage::log::directory::DirectoryLock;
 
+use super::causes::{ReplayedCut, exclude_effects};
 use super::cut::{Cut, RestorePlan};
 use super::entries::ArchivedEntry;
 use super::replay::{GroupState, Replay};
@@ -53,7 +54,6 @@ pub struct RestoreSummary {
 }
 
 struct Restore<'r> {
-    plan: &'r RestorePlan,
     options: &'r RestoreOptions,
     on_progress: &'r mut dyn FnMut(u64, u64),
     sink: ChunkSink,
@@ -65,18 +65,22 @@ struct Restore<'r> {
     have_renames_changed: bool,
     /// See [`ArchivedEntry::uses_local_renames`].
     uses_local_renames: bool,
+    replayed: BTreeMap<u16, ReplayedCut>,
+    /// The replayed groups that their parent's cut does not know yet.
+    later_groups: Vec<u16>,
     highest_epoch: u32,
     read_bytes: u64,
     summary: RestoreSummary,
 }
 
 /// Calls `on_progress` with the entries replayed and the stored bytes read so far. The process must not have looked up
-/// any command yet, because it adopts the archive's `rename-command` lines.
+/// any command yet, because it adopts the archive's `rename-command` lines. If the replay shows that the cuts are not
+/// consistent, it moves them back in `plan`, and starts over.
 ///
 /// # Errors
 /// An object is missing or corrupt, slots are missing, or the directory cannot be written. No node starts on it then.
 pub fn restore(
-    plan: &RestorePlan,
+    plan: &mut RestorePlan,
     options: &RestoreOptions,
     on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<RestoreSummary, String> {
@@ -84,30 +88,45 @@ pub fn restore(
     let _lock = DirectoryLock::acquire(path).map_err(|error| error.to_string())?;
     let store = Store::open(&path.join("checkpoint")).map_err(|error| error.to_string())?;
     store.allow_packed_rows();
-    let index = plan.cuts.iter().map(|cut| cut.index).fold(1, u64::max);
-    let origin = CheckpointPosition {
-        index,
-        seed: KEY_HASH_SEED,
-        ..CheckpointPosition::default()
+    let mut settings = None;
+    let (restore, writer, catalog) = loop {
+        let index = plan.cuts.iter().map(|cut| cut.index).fold(1, u64::max);
+        let origin = CheckpointPosition {
+            index,
+            seed: KEY_HASH_SEED,
+            ..CheckpointPosition::default()
+        };
+        block_on(store.wait_idle());
+        let writer = store
+            .start(origin)
+            .map_err(|error| write_error(path, &error))?;
+        let mut restore = Restore {
+            options,
+            on_progress: &mut *on_progress,
+            sink: writer.sink(),
+            index,
+            commits: plan.commits.clone(),
+            settings: settings.take(),
+            have_renames_changed: false,
+            uses_local_renames: false,
+            replayed: BTreeMap::new(),
+            later_groups: Vec::new(),
+            highest_epoch: 0,
+            read_bytes: 0,
+            summary: RestoreSummary::default(),
+        };
+        let catalog = restore.write_groups(&plan.cuts)?;
+        for group in &restore.later_groups {
+            plan.leave_out_later_group(*group)?;
+            restore.replayed.remove(group);
+        }
+        if !exclude_effects(plan, &restore.replayed)? && restore.later_groups.is_empty() {
+            break (restore, writer, catalog?);
+        }
+        plan.keep_atomic()?;
+        settings = restore.settings;
     };
-    let writer = store
-        .start(origin)
-        .map_err(|error| write_error(path, &error))?;
-    let mut restore = Restore {
-        plan,
-        options,
-        on_progress,
-        sink: writer.sink(),
-        index,
-        commits: plan.commits.clone(),
-        settings: None,
-        have_renames_changed: false,
-        uses_local_renames: false,
-        highest_epoch: 0,
-        read_bytes: 0,
-        summary: RestoreSummary::default(),
-    };
-    let mut catalog = Arc::unwrap_or_clone(restore.write_groups()?);
+    let (index, mut catalog) = (restore.index, Arc::unwrap_or_clone(catalog));
     // As after a forced recovery, no key version or feed position that a client holds may match.
     let generation =
         (restore.highest_epoch / RECOVERY_EPOCH_STEP + 1).min(EPOCH_MAX / RECOVERY_EPOCH_STEP);
@@ -126,12 +145,14 @@ fn write_error(directory: &Path, error: &std::io::Error) -> String {
 }
 
 impl Restore<'_> {
-    /// Writes the keys, and returns the lowest group's catalog.
-    fn write_groups(&mut self) -> Result<Arc<Catalog>, String> {
+    /// Writes the keys, and returns the lowest group's catalog. The inner error says that some slots have two owners or
+    /// none, which earlier cuts may resolve.
+    fn write_groups(&mut self, cuts: &[Cut]) -> Result<Result<Arc<Catalog>, String>, String> {
+        let mut owned_twice = SlotSet::empty();
         let (mut missing, mut in_handover, mut lowest) =
             (self.options.slots.clone(), Vec::new(), None);
         // A transaction's decider has a higher id than its participants.
-        for cut in self.plan.cuts.iter().rev() {
+        for cut in cuts.iter().rev() {
             let state = self.replay_group(cut)?;
             // A skipped script explains a later difference.
             let skipped = self
@@ -152,22 +173,29 @@ impl Restore<'_> {
             if state.catalog.group_id() != cut.group() {
                 continue;
             }
-            self.inspect_catalog(lowest.insert(state.catalog.clone()));
+            self.inspect_catalog(lowest.insert(state.catalog.clone()), cuts);
             let slots = state
                 .catalog
                 .active_slots()
                 .intersection(&self.options.slots);
             if !slots.is_subset(&missing) {
-                return Err(format!(
-                    "two groups have slots {} at that time, by their own clocks: choose a time a few seconds away",
-                    slots.difference(&missing)
-                ));
+                owned_twice = owned_twice.union(&slots.difference(&missing));
+                let is_later = |group: &u16| {
+                    *group > cut.group() && state.catalog.home_range().contains(*group)
+                };
+                self.later_groups
+                    .extend(cuts.iter().map(Cut::group).filter(is_later));
             }
             missing = missing.difference(&slots);
             match state.catalog.slots_in_handover().is_empty() {
                 true => self.write_keys(state, &slots)?,
                 false => in_handover.push((state, slots)),
             }
+        }
+        if !owned_twice.is_empty() {
+            return Ok(Err(format!(
+                "two groups have slots {owned_twice} at that time, by their own clocks: choose a time a few seconds away"
+            )));
         }
         for (state, slots) in in_handover {
             let unserved = state.catalog.slots_in_handover().intersection(&missing);
@@ -179,16 +207,16 @@ impl Restore<'_> {
                 "the keys of slots {missing}, which no archived group has"
             ));
         }
-        lowest.filter(|_| missing.is_empty() || self.options.allows_missing_slots).ok_or_else(|| {
+        Ok(lowest.filter(|_| missing.is_empty() || self.options.allows_missing_slots).ok_or_else(|| {
             format!(
                 "no archived group has slots {missing} at that time. `quorate log` shows each group's ranges, and \
                  --allow-partial restores the other slots. If they were changing groups then, choose a time a few \
                  seconds away"
             )
-        })
+        }))
     }
 
-    fn inspect_catalog(&mut self, catalog: &Catalog) {
+    fn inspect_catalog(&mut self, catalog: &Catalog, cuts: &[Cut]) {
         self.commits.extend(
             catalog
                 .decisions()
@@ -206,7 +234,7 @@ impl Restore<'_> {
             .filter(|lock| lock.slots.overlaps(&self.options.slots))
         {
             let decider = lock.attempt.decider;
-            if self.plan.cuts.iter().all(|cut| cut.group() != decider) {
+            if cuts.iter().all(|cut| cut.group() != decider) {
                 self.summary.omissions.insert(format!(
                     "transactions that group {decider} may have committed"
                 ));
@@ -296,7 +324,14 @@ impl Restore<'_> {
             cut.index,
             entry::of_internal_commands(&commands, time_ms),
         )?)?;
-        replay.finish()
+        let state = replay.finish()?;
+        let is_split_off = state.catalog.group_id() == cut.group();
+        let replayed = ReplayedCut {
+            generation: epoch_of(term) / RECOVERY_EPOCH_STEP,
+            causes: state.catalog.causes().filter(|_| is_split_off).collect(),
+        };
+        self.replayed.insert(cut.group(), replayed);
+        Ok(state)
     }
 
     fn write_keys(&mut self, state: GroupState, slots: &SlotSet) -> Result<(), String> {

@@ -90,6 +90,13 @@ impl EntryReader {
         }
     }
 
+    /// Reads up to the end of `indexes`, from the start of the segment that has their first.
+    pub(super) fn around(range: &RestorableRange, indexes: Range<u64>) -> EntryReader {
+        let segment = range.segments_with(&indexes).next();
+        let start = segment.map_or(indexes.end, |(name, _)| name.start.max(range.indexes.start));
+        EntryReader::new(range, start..indexes.end)
+    }
+
     /// Reads the segments that may have entries stamped within `from_ms..=until_ms`.
     pub fn between(range: &RestorableRange, from_ms: u64, until_ms: u64) -> EntryReader {
         let segments = range.segments_between(from_ms, until_ms);

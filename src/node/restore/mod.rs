@@ -4,6 +4,8 @@
 //!    `transactions.rs` moves the cuts back where they would divide a transaction over several groups.
 //! 2. `replay.rs` loads a group's base into shards and applies its entries up to the cut. No Raft group runs.
 //! 3. `directory.rs` writes each group's own keys into one checkpoint.
+//! 4. `causes.rs` checks that no group's state depends on an entry past another's cut. Otherwise it moves cuts back, and
+//!    the replay is repeated.
 //!
 //! Invariants
 //! - A restore reaches its cuts or fails. It never crosses a gap.
@@ -16,6 +18,7 @@
 //! Not done here: skipping a command and replaying the rest. Later scripts and transactions would compute results that
 //! no client saw.
 
+mod causes;
 mod cut;
 mod directory;
 mod entries;

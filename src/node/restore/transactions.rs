@@ -3,6 +3,9 @@
 //! A cut between a transaction's steps is harmless: the replay finishes the locked parts if the decider has committed,
 //! and drops them otherwise. But each group stamps its entries by its own clock, so cuts at one time may include a
 //! step without an earlier one that it depends on. Such a cut moves back to before that step.
+//!
+//! This module matches the steps within a few seconds of the cuts by their attempts. That spares a second replay, and is
+//! all that can be done for entries from before cluster version 4, which lack the causes that `causes.rs` checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

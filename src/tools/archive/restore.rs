@@ -91,29 +91,22 @@ pub fn run(arguments: &Arguments, slots: Option<SlotSet>) -> Result<(), Failure>
 
     let groups = read_one_cluster(archive)?;
     let partial = (slots.is_some() || options.allows_missing_slots).then_some(&options.slots);
-    let plan = RestorePlan::new(&groups, target(arguments, &groups)?, partial)?;
-    for cut in &plan.cuts {
-        outln!(
-            "restoring group {} to before index {}",
-            cut.group(),
-            cut.index
-        );
-    }
-    if plan.withheld_entries > 0 {
-        outln!(
-            "that is {} entries earlier, to keep transactions over several groups atomic",
-            plan.withheld_entries
-        );
-    }
+    let mut plan = RestorePlan::new(&groups, target(arguments, &groups)?, partial)?;
+    print_plan(&plan);
+    let planned = (plan.withheld_entries, plan.cuts.len());
     let mut progress = Progress::start("restoring", plan.stored_bytes()).counting("entries");
     let recorded = slots.filter(|_| !options.allows_missing_slots);
     let summary = directory.fill(|| {
         recorded.map_or(Ok(()), |slots| directory.record_slots(&slots))?;
-        restore(&plan, &options, &mut |entries, bytes| {
+        restore(&mut plan, &options, &mut |entries, bytes| {
             progress.update_batch(entries, bytes)
         })
     })?;
     progress.finish(summary.entries, plan.stored_bytes());
+    if planned != (plan.withheld_entries, plan.cuts.len()) {
+        outln!("the groups' clocks have differed, so the restore has started over:");
+        print_plan(&plan);
+    }
     print_summary(&summary);
     outln!("start a node with it: quorate --dir {path}");
     let mut omissions = Omissions::default();
@@ -127,6 +120,22 @@ pub fn run(arguments: &Arguments, slots: Option<SlotSet>) -> Result<(), Failure>
     // `--allow-partial` does not accept this: some clusters need it for every restore.
     omissions.print();
     Err(Failure::Incomplete(summary.divergences.join("; ")))
+}
+
+fn print_plan(plan: &RestorePlan) {
+    for cut in &plan.cuts {
+        outln!(
+            "restoring group {} to before index {}",
+            cut.group(),
+            cut.index
+        );
+    }
+    if plan.withheld_entries > 0 {
+        outln!(
+            "that is {} entries earlier, to keep transactions over several groups atomic",
+            plan.withheld_entries
+        );
+    }
 }
 
 fn parse_skipped_entry(text: &str) -> Result<(u16, u64), &'static str> {

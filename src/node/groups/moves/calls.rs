@@ -10,7 +10,7 @@ use crate::base::error::Unavailable;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::base::payload::Payload;
 use crate::base::slot_owners::SlotOwners;
-use crate::catalog::{Import, Move, MovePhase};
+use crate::catalog::{GroupPosition, Import, Move, MovePhase};
 use crate::command::cross_group::{LIST_LOCKS_ID, RESOLVE_ID};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
@@ -182,6 +182,12 @@ impl Moves {
                 .serve_resolved_reply(id)
                 .await
                 .map_or(Reply::Nil, |reply| Reply::Bytes(reply.into()))),
+            LeaderRequest::Position => {
+                self.node.run_internal_command(MOVE_STATE_ID, &[]).await?;
+                Ok(Reply::Bytes(GroupPosition::encode_list([&self
+                    .node
+                    .applied_position()])))
+            }
             LeaderRequest::Close => {
                 self.resolver.clean_up_decisions().await;
                 run_move_step(&self.node, MoveStep::Close).await?;

@@ -60,8 +60,8 @@ pub struct Moves {
 }
 
 /// Logs a step in this node's group, and returns the state after it.
-async fn run_move_step(node: &LocalNode, step: MoveStep) -> MoveResult<LoggedState> {
-    let request = Request::from(step);
+async fn run_move_step(node: &LocalNode, step: impl Into<Request>) -> MoveResult<LoggedState> {
+    let request = step.into();
     LoggedState::from_reply(
         node.run_internal_command(MOVE_STEP_ID, &request.arguments())
             .await?,

@@ -10,6 +10,7 @@ use crate::command::move_step::MoveStep;
 use crate::command::moves::{MOVE_DIGEST_ID, MOVE_STATE_ID};
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::MoveProgress;
+use crate::node::groups::leader_calls::Request;
 use crate::node::groups::move_error::{MoveResult, temporary};
 use crate::node::groups::walk::KeyspaceWalk;
 use crate::rt;
@@ -121,7 +122,8 @@ impl<'m> Task<'m> {
             MoveAction::LogInTarget(target, step) => {
                 node.check_still_leader(self.term)?;
                 rt::failpoint("move-decided");
-                let reply = moves.leader_calls.call_leader(target, &step.into()).await?;
+                let request = Request::after(step, Some(node.applied_position()));
+                let reply = moves.leader_calls.call_leader(target, &request).await?;
                 MoveEvent::Logged(LoggedState::from_reply(reply)?)
             }
             MoveAction::RouteBy(owners) => {
@@ -153,6 +155,12 @@ impl<'m> Task<'m> {
                 #[cfg(feature = "sim")]
                 if rt::sim::has_bug(rt::sim::Bug::OwnSlotsBeforeDecision) {
                     self.attempt().hand_over_undecided().await?;
+                }
+            }
+            MoveStep::Finish { .. } => {
+                if let Some(target) = moves.node.catalog().outgoing_move().map(|one| one.target) {
+                    let claim = moves.leader_calls.fetch_position(target).await?;
+                    return run_move_step(&moves.node, Request::after(step, claim)).await;
                 }
             }
             _ => {}

@@ -11,12 +11,13 @@ use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS,
-    LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX,
+    LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX, RECOVERY_EPOCH_STEP,
 };
 use crate::base::retry::{Backoff, Deadline};
-use crate::catalog::Attempt;
+use crate::catalog::{Attempt, GroupPosition};
 use crate::command::cross_group::{
-    COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part, key_slots,
+    COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part, StepHead,
+    key_slots,
 };
 use crate::command::{EXEC_ID, decode_queued_command, mutation};
 use crate::net::resp::{Error, Failure, Protocol, Token, is_null_reply, parse_int};
@@ -77,14 +78,30 @@ impl Transactions {
     }
 }
 
-pub(super) fn encode_finish(attempt: &Attempt, is_commit: bool) -> Vec<u8> {
+/// How an attempt has ended.
+#[derive(Clone, Copy)]
+pub(super) enum Verdict {
+    /// Holds a position in the decider's log at or after the decision, if it is known.
+    Commit(Option<GroupPosition>),
+    Abort,
+}
+
+pub(super) fn encode_finish(attempt: &Attempt, verdict: Verdict) -> Vec<u8> {
+    let (is_commit, decision) = match verdict {
+        Verdict::Commit(decision) => (1, decision),
+        Verdict::Abort => (0, None),
+    };
     let mut command = Vec::new();
     mutation::write_slices(
         &mut command,
         FINISH_ID,
         mutation::NO_SINGLE_SLOT,
         0,
-        &[&attempt.id, &[is_commit.into()]],
+        &[
+            &attempt.id,
+            &[is_commit],
+            &GroupPosition::encode_list(&decision),
+        ],
     );
     command
 }
@@ -298,7 +315,7 @@ impl Coordinator<'_> {
             participants,
             decider,
         };
-        let decided = self
+        let (decided, verdict) = self
             .prepare_and_decide(division, &attempt, &parts, last_part)
             .await?;
         rt::failpoint("transaction-decided");
@@ -306,7 +323,7 @@ impl Coordinator<'_> {
         let finish = |part: &&Part| {
             self.send(
                 part.slots[0],
-                encode_finish(&attempt, true),
+                encode_finish(&attempt, verdict),
                 self.step_durability(),
             )
         };
@@ -318,7 +335,7 @@ impl Coordinator<'_> {
         let reply = self.combine(division, &attempt, replies).await;
         if reply.result.is_err() {
             // At durability `all`, one missing voter is enough for a refusal.
-            self.finish_in_background(&attempt, &parts, true);
+            self.finish_in_background(&attempt, &parts, verdict);
         }
         Ok(reply)
     }
@@ -330,28 +347,53 @@ impl Coordinator<'_> {
         attempt: &Attempt,
         parts: &[&Part],
         decider_part: &Part,
-    ) -> Result<ForwardedCommandReply, Interruption> {
+    ) -> Result<(ForwardedCommandReply, Verdict), Interruption> {
         let (mut commit, mut action) = Commit::start(parts.len());
+        let node = &self.transactions.node;
+        // All groups must run the scripts with the same users and libraries.
+        let catalog = node.catalog();
+        let (mut prepares, mut last_position) = (Vec::new(), None);
         let mut last_reply = ForwardedCommandReply::new(self.caller, Bytes::new());
         loop {
-            let (id, part) = match action {
-                Action::Prepare(index) => (PREPARE_ID, parts[index]),
+            prepares.extend(last_position);
+            let (id, part, group, causes) = match action {
+                Action::Prepare(index) => (
+                    PREPARE_ID,
+                    parts[index],
+                    attempt.participants[index],
+                    Vec::new(),
+                ),
                 Action::Decide => {
                     rt::failpoint("transaction-prepared");
-                    (DECIDE_ID, decider_part)
+                    (
+                        DECIDE_ID,
+                        decider_part,
+                        attempt.decider,
+                        GroupPosition::encode_list(&prepares),
+                    )
                 }
-                Action::Finish => return Ok(last_reply),
+                Action::Finish => return Ok((last_reply, Verdict::Commit(last_position))),
                 Action::LeaveToResolvers => return Err(Interruption::Reply(last_reply)),
                 Action::Abort {
                     prepared_count,
                     cause,
                 } => {
-                    self.finish_in_background(attempt, &parts[..prepared_count], false);
+                    self.finish_in_background(attempt, &parts[..prepared_count], Verdict::Abort);
                     return Err(self.on_abort(attempt, cause, last_reply));
                 }
             };
-            let step = division.encode_step(id, &attempt.to_bytes(), part);
+            let head = StepHead::encode(attempt, part.script_fingerprint(&catalog), &causes);
+            let step = division.encode_step(id, &head, part);
+            // Read before the step, so that an index from before a forced recovery never gets the later generation.
+            let generation = node.map().epoch(group).unwrap_or(0) / RECOVERY_EPOCH_STEP;
             last_reply = self.send(part.slots[0], step, self.step_durability()).await;
+            last_position = last_reply
+                .write_position
+                .map(|(group, index)| GroupPosition {
+                    group,
+                    generation,
+                    index,
+                });
             action = commit.step(StepResult::of(&last_reply));
         }
     }
@@ -383,11 +425,11 @@ impl Coordinator<'_> {
     }
 
     /// If this fails, the participants' leaders end the locks.
-    fn finish_in_background(&self, attempt: &Attempt, parts: &[&Part], is_commit: bool) {
+    fn finish_in_background(&self, attempt: &Attempt, parts: &[&Part], verdict: Verdict) {
         for part in parts {
             drop(self.send(
                 part.slots[0],
-                encode_finish(attempt, is_commit),
+                encode_finish(attempt, verdict),
                 Some(Durability::High),
             ));
         }

@@ -16,7 +16,7 @@ use crate::base::limits::{
     RESOLVED_REPLY_RETENTION_MS,
 };
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Attempt, AttemptId, Decision};
+use crate::catalog::{Attempt, AttemptId, Decision, GroupPosition};
 use crate::command::cross_group::{FORGET_ID, LIST_LOCKS_ID, RESOLVE_ID};
 use crate::net::resp::Protocol;
 use crate::net::resp::owned::Reply;
@@ -27,7 +27,7 @@ use crate::node::order::remote::{RemoteRequest, decode_replies};
 use crate::rt;
 
 use super::Locks;
-use super::coordinator::encode_finish;
+use super::coordinator::{Verdict, encode_finish};
 
 type FinishReply = Shared<LocalBoxFuture<'static, Option<Bytes>>>;
 
@@ -166,16 +166,24 @@ impl Resolver {
                 .await
                 .unwrap_or_default(),
         };
-        let finished = attempts
-            .iter()
-            .zip(outcomes)
-            .map(|(attempt, outcome)| self.finish_locally(attempt, outcome == 1));
+        let mut decision = None;
+        if outcomes.contains(&1) {
+            let Ok(position) = self.leader_calls.fetch_position(decider).await else {
+                return;
+            };
+            decision = position;
+        }
+        let finish = |(attempt, outcome)| match outcome {
+            1 => self.finish_locally(attempt, Verdict::Commit(decision)),
+            _ => self.finish_locally(attempt, Verdict::Abort),
+        };
+        let finished = attempts.iter().zip(outcomes).map(finish);
         self.node.unless_stopped(join_all(finished)).await;
     }
 
-    fn finish_locally(&self, attempt: &Attempt, is_commit: bool) -> FinishReply {
+    fn finish_locally(&self, attempt: &Attempt, verdict: Verdict) -> FinishReply {
         let (command, mut request) = (
-            encode_finish(attempt, is_commit),
+            encode_finish(attempt, verdict),
             RemoteRequest::with_durability(Durability::High),
         );
         request.push(
@@ -195,7 +203,7 @@ impl Resolver {
         let reply = async { decode_replies(submitted?.await.ok()??)?.replies.pop() }
             .boxed_local()
             .shared();
-        if is_commit {
+        if matches!(verdict, Verdict::Commit(_)) {
             let until_ms = clock::monotonic_ms() + RESOLVED_REPLY_RETENTION_MS;
             self.state
                 .borrow_mut()
@@ -255,14 +263,17 @@ impl Resolver {
                 .copied(),
         );
         let locks = join_all(participants.iter().map(|group| self.fetch_lock_ids(*group))).await;
+        let causes = GroupPosition::encode_list(locks.iter().flatten().flat_map(|(_, at)| at));
         let locks = BTreeMap::from_iter(participants.into_iter().zip(locks));
         let is_confirmed = |commit: &&Decision| {
             let Attempt {
                 id, participants, ..
             } = &commit.attempt;
-            participants
-                .iter()
-                .all(|group| locks[group].as_ref().is_some_and(|ids| !ids.contains(id)))
+            participants.iter().all(|group| {
+                locks[group]
+                    .as_ref()
+                    .is_some_and(|(ids, _)| !ids.contains(id))
+            })
         };
         // Forgetting aborts makes every node repeat its attempts in flight, so they go together.
         let are_aborts_due = aborts
@@ -276,7 +287,7 @@ impl Resolver {
         for ids in ids.chunks(4 * DECISION_CLEANUP_COUNT) {
             if self
                 .node
-                .run_internal_command(FORGET_ID, &[ids.as_flattened()])
+                .run_internal_command(FORGET_ID, &[ids.as_flattened(), &causes])
                 .await
                 .is_err()
             {
@@ -285,17 +296,22 @@ impl Resolver {
         }
     }
 
-    async fn fetch_lock_ids(self: &Rc<Self>, group: u16) -> Option<BTreeSet<AttemptId>> {
+    /// Returns the ids of a group's locks, and a position in its log by which all earlier ones have ended.
+    async fn fetch_lock_ids(
+        self: &Rc<Self>,
+        group: u16,
+    ) -> Option<(BTreeSet<AttemptId>, Option<GroupPosition>)> {
         #[cfg(feature = "sim")]
         if rt::sim::has_bug(rt::sim::Bug::ForgetUnconfirmedCommits) {
-            return Some(BTreeSet::new());
+            return Some(Default::default());
         }
         if self.node.is_retired(group) {
-            return Some(BTreeSet::new());
+            return Some(Default::default());
         }
         let ids = self
             .fetch_string(group, Request::new(LIST_LOCKS_ID, Vec::new()))
             .await?;
-        Some(ids.as_chunks().0.iter().copied().collect())
+        let position = self.leader_calls.fetch_position(group).await.ok()?;
+        Some((ids.as_chunks().0.iter().copied().collect(), position))
     }
 }
