@@ -57,7 +57,9 @@ pub use core::shared::SharedState;
 #[doc(hidden)]
 pub use event_loop::simulated;
 pub use event_loop::{CoreTask, Frontend, Running, start};
+pub use groups::cuts::{BackupSchedule, ScheduledSnapshot};
 pub use order::sequencer::Sequencer;
+pub use raft_core::BackupMode;
 #[cfg(not(feature = "sim"))]
 pub use raft_core::recover;
 pub use request::dispatch::ResolvedCommand;

@@ -119,6 +119,7 @@ impl PeerDispatcher {
             | PeerCall::SharedCatalog
             | PeerCall::MoveSlots
             | PeerCall::PollKeyEvents
+            | PeerCall::BackupCut
             | PeerCall::GroupReserved => self.dispatch_group_call(call, &request),
         }
     }
@@ -153,6 +154,7 @@ impl PeerDispatcher {
             PeerCall::DecideSplit => Box::pin(groups.splits.clone().serve_split_decision(body)),
             PeerCall::SharedCatalog => ready(groups.mirror.serve_shared_catalog()),
             PeerCall::MoveSlots => groups.moves.clone().serve_move_call(body),
+            PeerCall::BackupCut => Box::pin(groups.cuts.clone().serve_cut_request(body)),
             PeerCall::PollKeyEvents => groups.event_source.clone().serve_event_poll(body),
             _ => ready(unsupported()),
         }

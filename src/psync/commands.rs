@@ -2,11 +2,12 @@
 //! replicas.
 
 use crate::base::metrics::Fields;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Feature};
 use crate::command::session::{EVENTUAL_DATABASES_QUERY, ReplconfOptions, Session};
 use crate::data::rdb::TargetServer;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
+use super::cut::{CutTicket, REPLCONF_CUT_OPTION};
 use super::stream::{Replica, ReplicaView, StreamRequest};
 
 /// The `REPLCONF` option that asks which hash slots this node's snapshot would hold. Older releases, which cannot
@@ -30,7 +31,7 @@ pub struct SyncRequest {
 #[derive(Debug, Clone)]
 pub(super) enum SyncKind {
     /// Only an RDB snapshot, without a command stream, as for `redis-cli --rdb` and `quorate export`.
-    Snapshot(TargetServer),
+    Snapshot(TargetServer, Option<CutTicket>),
     /// The command stream, after a snapshot unless a partial resync is possible.
     Stream(StreamRequest),
 }
@@ -63,7 +64,13 @@ impl SyncRequest {
             .map_or("", |(host, _)| host);
         let kind = match is_psync || options.port.is_some() {
             false => {
-                SyncKind::Snapshot(announced_server_kind(options).unwrap_or(TargetServer::Lossless))
+                let ticket = options
+                    .cut
+                    .map(|(token, group_count)| CutTicket { token, group_count });
+                SyncKind::Snapshot(
+                    announced_server_kind(options).unwrap_or(TargetServer::Lossless),
+                    ticket,
+                )
             }
             true => SyncKind::Stream(StreamRequest {
                 uses_psync: is_psync,
@@ -118,6 +125,18 @@ pub fn replconf(
         } else if args.is(index, REPLCONF_SLOTS_OPTION) {
             let slots = catalog.owned_slots().to_string();
             return Some(Ok(Reply::bulk_owned(slots.into_bytes())));
+        } else if args.is(index, REPLCONF_CUT_OPTION) {
+            if args.is(index + 1, "?") {
+                return Some(Ok(Reply::Int(catalog.supports(Feature::BackupCuts).into())));
+            }
+            let parse = |text: &[u8]| {
+                let (token, count) = str::from_utf8(text).ok()?.split_once(':')?;
+                token.parse().ok().zip(count.parse().ok())
+            };
+            match parse(args.get(index + 1)) {
+                None => return Some(Err(Error::SYNTAX)),
+                cut => options.cut = cut,
+            }
         } else if args.is(index, EVENTUAL_DATABASES_QUERY) {
             let mut settings = catalog.settings();
             let found = settings.find(|(name, _)| *name == "eventual-databases");

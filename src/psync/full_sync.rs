@@ -17,7 +17,7 @@ use crate::data::rdb::{
 use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
 use crate::data::value::{ByteReader, Value, ValueRef, string_from_serialized};
 use crate::rt;
-use crate::storage::backup_store::{BackupMetadata, SLOTS_FIELD};
+use crate::storage::backup_store::{BackupMetadata, CUT_FIELD, SLOTS_FIELD};
 use crate::storage::checkpoint::{CheckpointReader, Store};
 
 use super::pipe::PipeWriter;
@@ -49,6 +49,8 @@ pub struct SnapshotJob {
     /// The Raft group's slots at the time of the request. The snapshot fails if the checkpoint records other slots in
     /// its catalog (the replicated state other than keys), which is read only after the keys.
     slots: SlotSet,
+    /// See [`CUT_FIELD`].
+    cut: Option<u64>,
 }
 
 /// Checks that the keyspace is complete enough to be sent as a snapshot.
@@ -72,7 +74,12 @@ impl SnapshotJob {
             receiver,
             has_functions: catalog.libraries().next().is_some(),
             slots: catalog.owned_slots().clone(),
+            cut: None,
         }
+    }
+
+    pub fn in_cut(self, cut: Option<u64>, slots: SlotSet) -> SnapshotJob {
+        SnapshotJob { cut, slots, ..self }
     }
 
     /// Starts a thread that writes the newest checkpoint to `pipe`. If that fails, the file is truncated.
@@ -83,6 +90,18 @@ impl SnapshotJob {
         let scan = store
             .newest_checkpoint_reader()
             .ok_or("there is no checkpoint to read")?;
+        self.spawn_reading(scan, pipe)
+    }
+
+    /// Like [`SnapshotJob::spawn`], for a pinned checkpoint.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn spawn_reading(
+        self,
+        scan: CheckpointReader,
+        pipe: Arc<PipeWriter>,
+    ) -> Result<(), String> {
         let send = move || {
             if let Err(why) = self.send(scan, &pipe) {
                 tracing::warn!("snapshot for {} failed: {why}", self.destination_name());
@@ -139,16 +158,25 @@ impl SnapshotJob {
     /// if the receiver has disconnected.
     fn write_rdb(&self, scan: CheckpointReader, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
-        let slots = self.slots.to_string();
+        let (slots, cut) = (
+            self.slots.to_string(),
+            self.cut.unwrap_or_default().to_string(),
+        );
         let aux = [
             (SLOTS_FIELD, &slots[..]),
+            (CUT_FIELD, &cut),
             ("redis-ver", REDIS_VERSION),
             ("redis-bits", "64"),
             ("ctime", &now_s),
             ("quorate-ver", env!("CARGO_PKG_VERSION")),
         ];
         let has_all_slots = self.slots.is_all();
-        let aux = &aux[usize::from(has_all_slots)..];
+        let is_present = |(name, _): &(&str, &str)| match *name {
+            SLOTS_FIELD => !has_all_slots,
+            CUT_FIELD => !has_all_slots && self.cut.is_some(),
+            _ => true,
+        };
+        let aux = &Vec::from_iter(aux.into_iter().filter(is_present));
         let mut writer =
             FileWriter::new(RdbFormat::ForServer(self.receiver), self.has_functions, aux);
         let (mut losses, mut eventual) = (LossCounter::default(), 0);

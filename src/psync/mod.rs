@@ -19,6 +19,7 @@
 //! `server/socket/connection.rs` writes the data to the replicas' sockets.
 
 mod commands;
+mod cut;
 mod full_sync;
 mod losses;
 mod merge;
@@ -41,9 +42,12 @@ use stream::{BacklogLimits, ReplicationStream, StreamRequest};
 use translate::translate;
 
 pub use commands::{REPLCONF_SLOTS_OPTION, SyncRequest, insert_replica_fields, replconf};
+pub use cut::{CutCallback, CutCheckpoint, CutTicket, REPLCONF_CUT_OPTION};
 pub use full_sync::GROUPS_FORMING_ERROR;
 pub use pipe::{Pipe, PipeReader};
-pub use primary::{CheckpointProvider, Message, Primary, SyncOutput, start_backup};
+pub use primary::{
+    CheckpointProvider, Message, Primary, SyncOutput, check_can_snapshot, stream_backup,
+};
 pub use stream::{Replica, ReplicaView};
 
 /// Whether the node has replicas, in which case every shard records its changes. All cores share it.

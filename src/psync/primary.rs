@@ -9,14 +9,16 @@ use std::time::Duration;
 use crate::base::config::Config;
 use crate::base::error::DIVERGED_MESSAGE;
 use crate::base::metrics::Counters;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
 use crate::data::rdb::TargetServer;
 use crate::net::resp::Error;
 use crate::rt::{self, mesh::Outbox};
 use crate::shard::Shard;
-use crate::storage::checkpoint::Store;
+use crate::storage::checkpoint::{CheckpointReader, Store};
 
 use super::commands::{SyncKind, SyncRequest};
+use super::cut::{CUT_ERROR_CODE, CutCallback, CutCheckpoint, CutTicket};
 use super::full_sync::{Destination, SnapshotJob, check_keyspace_complete};
 use super::merge::ShardChanges;
 use super::pipe::{Pipe, PipeWriter};
@@ -47,6 +49,9 @@ pub trait CheckpointProvider {
     /// Requests a new checkpoint, and calls `done` once it is complete. A checkpoint that is already in progress does
     /// not satisfy the request.
     fn save(&self, done: impl FnOnce(Result<(), String>) + 'static);
+
+    /// Like [`CheckpointProvider::save`], at the same instant as the other groups.
+    fn join_cut(&self, ticket: CutTicket, callback: CutCallback);
 }
 
 /// What a connection is sent after `SYNC` or `PSYNC`: a snapshot, then the command stream. A partial resync has no
@@ -162,15 +167,18 @@ impl Primary {
         now_ms: u64,
     ) -> Result<SyncOutput, Error> {
         let (snapshot, replica, code) = match kind {
-            SyncKind::Snapshot(receiver) => {
+            SyncKind::Snapshot(receiver, ticket) => {
                 check_can_snapshot(source, catalog)
                     .map_err(|error| Error::new(format!("ERR {error}")))?;
                 let destination = Destination::Client { eof_mark };
-                (
-                    Some(SnapshotJob::new(destination, receiver, catalog)),
-                    None,
-                    "ERR",
-                )
+                let snapshot = SnapshotJob::new(destination, receiver, catalog);
+                if let Some(ticket) = ticket {
+                    return Ok(SyncOutput {
+                        snapshot: Some(send_snapshot_of_cut(snapshot, source, ticket)),
+                        replica: None,
+                    });
+                }
+                (Some(snapshot), None, "ERR")
             }
             SyncKind::Stream(_) if source.is_quarantined() => {
                 return Err(Error::new(format!("ERR {DIVERGED_MESSAGE}")));
@@ -213,26 +221,32 @@ impl Primary {
     }
 }
 
-/// Writes a checkpoint for a scheduled backup, and passes it to `on_ready` as an RDB stream.
-pub fn start_backup(
-    source: &impl CheckpointProvider,
+/// Turns a checkpoint with these `slots` into the RDB stream of a scheduled backup.
+///
+/// # Errors
+/// The thread cannot be spawned.
+pub fn stream_backup(
+    reader: CheckpointReader,
+    slots: SlotSet,
+    cut: Option<u64>,
     catalog: &Catalog,
-    on_ready: impl FnOnce(Result<Pipe, String>) + 'static,
-) {
-    if let Err(error) = check_can_snapshot(source, catalog) {
-        return on_ready(Err(error));
-    }
+) -> Result<Pipe, String> {
     let snapshot = SnapshotJob::new(Destination::Backup, TargetServer::Lossless, catalog);
-    let store = source.store();
-    source.save(move |saved| {
-        let (pipe, writer) = Pipe::new();
-        let started = saved.and_then(|()| snapshot.spawn(&store, writer.into()));
-        on_ready(started.map(|()| pipe));
-    });
+    let (pipe, writer) = Pipe::new();
+    snapshot
+        .in_cut(cut, slots)
+        .spawn_reading(reader, writer.into())
+        .map(|()| pipe)
 }
 
 /// Fails unless a snapshot of this node would hold all data.
-fn check_can_snapshot(source: &impl CheckpointProvider, catalog: &Catalog) -> Result<(), String> {
+///
+/// # Errors
+/// The reason why it would not.
+pub fn check_can_snapshot(
+    source: &impl CheckpointProvider,
+    catalog: &Catalog,
+) -> Result<(), String> {
     if source.is_witness() {
         return Err("a witness has no data: ask another node".into());
     }
@@ -257,6 +271,34 @@ fn send_snapshot(
             writer.put(format!("-{code} {error}\r\n").into_bytes());
         }
     });
+    pipe
+}
+
+/// Like [`send_snapshot`], with the checkpoint of a cut.
+fn send_snapshot_of_cut(
+    snapshot: SnapshotJob,
+    source: &impl CheckpointProvider,
+    ticket: CutTicket,
+) -> Pipe {
+    let (pipe, writer) = Pipe::new();
+    let writer = Arc::new(writer);
+    spawn_keep_alive_task(&writer);
+    let connection = writer.clone();
+    let on_done = move |checkpoint: Result<CutCheckpoint, String>| {
+        let send = |CutCheckpoint { reader, slots, cut }| {
+            snapshot
+                .in_cut(Some(cut), slots)
+                .spawn_reading(reader, writer.clone())
+        };
+        if let Err(error) = checkpoint.and_then(send) {
+            writer.put(format!("-{CUT_ERROR_CODE} {error}\r\n").into_bytes());
+        }
+    };
+    let callback = CutCallback {
+        is_wanted: Box::new(move || connection.keep_alive()),
+        on_done: Box::new(on_done),
+    };
+    source.join_cut(ticket, callback);
     pipe
 }
 

@@ -1,17 +1,16 @@
 //! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups. A
 //! partitioned cluster gets one file per Raft group. Anything that a backup lacks is reported as an *omission*.
 
-use std::time::Duration;
-
 use clap::Command;
 
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, version_of_setting};
 use crate::data::rdb::AUX_FIELDS_RDB_VERSION;
-use crate::net::resp_client::{Endpoint, Info};
-use crate::storage::backup_store::{BackupMetadata, Location, WRITE_ERROR_PREFIX};
+use crate::net::resp_client::Info;
+use crate::storage::backup_store::{BackupMetadata, FileAccess, Location, WRITE_ERROR_PREFIX};
 
 use super::arguments::Arguments;
+use super::cut::{self, ATTEMPT_INTERVAL};
 use super::export::{abort_uploads_on_signal, copy_snapshot};
 use super::options::{option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
@@ -27,19 +26,16 @@ Writes quorate-DATE.rdb into the folder: keys, functions, users with their passw
 settings. Only its owner may read the file. `quorate verify` checks it, `quorate restore` creates a data
 directory from it, and Redis loads it too. The user needs +sync +replconf +info +acl|list +config|get.
 
-Of a partitioned cluster, each group's file goes into the subfolder slots-FIRST-LAST. That also needs
-+cluster|slots. With --allow-partial, a group that is down is left out, and keeps its older backups.
+Of a partitioned cluster, each group's file goes into the subfolder slots-FIRST-LAST, all from one instant. That
+also needs +cluster|slots. With --allow-partial, a group that is down is left out, and keeps its older backups.
 
 For scheduled backups, set backup-dir on a node.",
     define_arguments,
     run: EntryPoint::Parsed(run),
 };
 
-/// How often a backup is started while slots change their owner.
+/// How often a backup is started while slots change their owner, if the groups are read one after another.
 const ATTEMPTS_MAX: u32 = 5;
-
-/// Long enough for the nodes to agree on the new owners.
-const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first major version of Redis with ACL users.
 const ACL_MAJOR_VERSION_MIN: u32 = 6;
@@ -66,9 +62,12 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let from = arguments.endpoint(from)?;
     let mut attempts = 1..;
     let (written, omissions) = loop {
-        let (mut omissions, may_repeat) =
-            (Omissions::default(), attempts.next() < Some(ATTEMPTS_MAX));
-        match write_backups(&from, &location, (arguments, may_repeat), &mut omissions)? {
+        let (sources, metadata, mut omissions) = cut::connect(&from, arguments, fetch_metadata)?;
+        let (sources, may_repeat) = (
+            sources.into_iter().zip(metadata),
+            attempts.next() < Some(ATTEMPTS_MAX),
+        );
+        match write_backups(sources, &location, (arguments, may_repeat), &mut omissions)? {
             Some(written) => break (written, omissions),
             None => std::thread::sleep(ATTEMPT_INTERVAL),
         }
@@ -93,16 +92,23 @@ type WrittenBackup = (SlotSet, String, bool);
 /// Writes a file for each group. With `may_repeat`, returns `None` if slots have changed their owner meanwhile, so that
 /// the files would not hold each slot once.
 fn write_backups(
-    from: &Endpoint,
+    sources: impl Iterator<Item = (SnapshotSource, BackupMetadata)>,
     location: &Location,
     (arguments, may_repeat): (&Arguments, bool),
     omissions: &mut Omissions,
 ) -> Result<Option<Vec<WrittenBackup>>, String> {
-    let mut written = Vec::new();
-    for mut source in SnapshotSource::connect_all(from, arguments, omissions)? {
+    let mut written: Vec<WrittenBackup> = Vec::new();
+    location.await_later_second(&SlotSet::all());
+    for (mut source, metadata) in sources {
         let slots = source.group.slots.clone();
-        location.await_later_second(&slots);
-        match write_group_backup(&mut source, &location.for_group(&slots), omissions) {
+        // The files of one backup share their name.
+        let name = written.first().map(|(_, name, _)| name.clone());
+        match write_group_backup(
+            &mut source,
+            &metadata,
+            (&location.for_group(&slots), name),
+            omissions,
+        ) {
             Ok(name) => written.push((slots, name, source.may_lag)),
             Err(BackupError::SlotsChanged(_)) if may_repeat => {
                 errln!("slots have changed their owner: starting over");
@@ -139,11 +145,18 @@ impl From<SyncError> for BackupError {
 /// Writes the backup of one Raft group, and returns its file name.
 fn write_group_backup(
     source: &mut SnapshotSource,
-    location: &Location,
+    metadata: &BackupMetadata,
+    (location, name): (&Location, Option<String>),
     omissions: &mut Omissions,
 ) -> Result<String, BackupError> {
-    let metadata = fetch_metadata(source, omissions).map_err(BackupError::Source)?;
-    let (name, mut target) = location.start_backup().map_err(BackupError::Target)?;
+    let started = match name {
+        None => location.start_backup(),
+        Some(name) => match location.create(&name, FileAccess::OwnerOnly) {
+            Ok(target) => Ok((name, target as _)),
+            Err(reason) => Err(format!("{}: {reason}", location.path(&name).display())),
+        },
+    };
+    let (name, mut target) = started.map_err(BackupError::Target)?;
     let path = location.path(&name);
     if source.sync(source.may_need_valkey_rdb_format())? >= AUX_FIELDS_RDB_VERSION {
         target = metadata.wrap_writer(target);

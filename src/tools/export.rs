@@ -14,11 +14,12 @@ use crate::data::rdb::{Converter, FileReader, Item, RdbDialect, RdbError, Target
 use crate::net::resp_client::RespClient;
 use crate::rt::signals::before_termination;
 use crate::storage::backup_store::{
-    self, BackupWriter, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, abort_open_uploads,
-    is_s3_url,
+    self, BackupWriter, CUT_FIELD, CopyStats, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD,
+    abort_open_uploads, is_s3_url,
 };
 
 use super::arguments::Arguments;
+use super::cut;
 use super::json::JsonWriter;
 use super::options::{SuggestedValues, option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
@@ -32,7 +33,7 @@ pub const TOOL: Tool = Tool {
     summary: "Write a server's data as an RDB file or as JSON lines",
     details: "\
 Writes a snapshot as an RDB file, or as a line of JSON for each key. Reads and writes continue meanwhile.
-The groups of a partitioned cluster are read one after the other, into one file. With --allow-partial, a
+The groups of a partitioned cluster are read at one instant, into one file. With --allow-partial, a
 group that is down is left out, and the file records its slots as missing.",
     define_arguments,
     run: EntryPoint::Parsed(run),
@@ -83,8 +84,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = parse_format(arguments)?;
     abort_uploads_on_signal(path)?;
     let Output { target, is_stream } = Output::create(path)?;
-    let mut omissions = Omissions::default();
-    let mut sources = SnapshotSource::connect_all(&from, arguments, &mut omissions)?;
+    let (mut sources, _, mut omissions) = cut::connect(&from, arguments, |_, _| Ok(()))?;
     let version = loop {
         let Some(source) = sources.first_mut() else {
             omissions.print();
@@ -259,7 +259,11 @@ fn transcode_snapshots(
                 Item::Skipped(skipped) => {
                     omissions.add_key(skipped.description, skipped.db, skipped.key)
                 }
-                Item::Aux(name, _) if name == SLOTS_FIELD.as_bytes() => continue,
+                Item::Aux(name, _)
+                    if name == SLOTS_FIELD.as_bytes() || name == CUT_FIELD.as_bytes() =>
+                {
+                    continue;
+                }
                 // Every Raft group has the same function libraries, so take them, and the aux fields, from the first
                 // group only.
                 Item::Aux(..) | Item::Library(_) if index > 0 => continue,

@@ -234,6 +234,10 @@ impl Source {
         }
     }
 
+    pub fn has_mixed_cuts(&self) -> bool {
+        matches!(self, Source::Files(_, prescan) if prescan.has_mixed_cuts)
+    }
+
     /// The bookmark, a file that stores the offset at which an interrupted import resumes. `None` if an import of this
     /// source cannot be resumed.
     fn bookmark(&self, arguments: &Arguments, target: &Endpoint) -> Option<Bookmark> {

@@ -43,6 +43,7 @@ mod bookmark;
 mod cert;
 mod check_config;
 mod compare;
+mod cut;
 mod cutover;
 mod difference;
 mod dump;

@@ -10,7 +10,7 @@ use crate::command::{KeyScope, resolve, runs_script};
 use crate::data::rdb::{Item, read_value};
 use crate::data::value::EncodingLimits;
 use crate::net::resp::{Args, parse_int};
-use crate::storage::backup_store::{MISSING_SLOTS_FIELD, SLOTS_FIELD, parse_slots};
+use crate::storage::backup_store::{CUT_FIELD, MISSING_SLOTS_FIELD, SLOTS_FIELD, parse_slots};
 
 use super::input::Input;
 use super::loader::corrupt_value_error;
@@ -26,6 +26,8 @@ pub struct Prescan {
     /// The slot ranges to import from each file, in order. A single Raft group's snapshot or a partial export covers
     /// only some slots.
     pub slots: Vec<SlotSet>,
+    /// Whether the files are snapshots of Raft groups at different instants.
+    pub has_mixed_cuts: bool,
     /// Whether any file contains AOF commands.
     pub has_commands: bool,
     /// The error message, if the last file is truncated.
@@ -54,6 +56,7 @@ impl Prescan {
             ..Prescan::default()
         };
         let (mut progress, mut records) = (Progress::start("checking", 0), 0);
+        let mut cuts = Vec::new();
         for input in inputs {
             if let Some(truncation) = prescan.truncation {
                 return Err(format!("{truncation}, and it is not the last file"));
@@ -91,6 +94,9 @@ impl Prescan {
             prescan
                 .slots
                 .push(slots.intersection(&input.slots).difference(&missing));
+            let cut = aux.iter().find(|(name, _)| name == CUT_FIELD.as_bytes());
+            cuts.push(cut.map(|(_, id)| id.clone()));
+            prescan.has_mixed_cuts |= cuts.first() != cuts.last();
             if !aux.is_empty() && prescan.is_metadata_source(prescan.slots.len() - 1) {
                 prescan.aux = aux;
             }

@@ -1,6 +1,7 @@
 //! `quorate restore`: loads a backup, with its users and cluster-wide settings, into a new data directory or an empty
 //! cluster. A cluster of several Raft groups has one backup file per group.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use clap::Command;
@@ -9,12 +10,16 @@ use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
+use crate::data::rdb::{FileReader, Item};
 use crate::net::resp_client::{Endpoint, Reply};
 use crate::storage::archive::GroupFolder;
-use crate::storage::backup_store::{BackupMetadata, Location, missing_slots, parse_slots};
+use crate::storage::backup_store::{
+    self, BackupMetadata, CUT_FIELD, Location, missing_slots, parse_slots,
+};
 
 use super::archive::restore as from_archive;
 use super::arguments::Arguments;
+use super::cut::MIXED_CUTS_OMISSION;
 use super::filter::Filter;
 use super::import::{AuxFields, Source, TIMEOUT, import_into_directory};
 use super::loader::Loader;
@@ -46,7 +51,7 @@ const FILE_EXTENSIONS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
 fn define_arguments(command: Command) -> Command {
     let backup = "A file (also .gz or .zst), one for each group, - for standard input, or a folder or\n\
-                  s3://bucket/folder, of which the newest backup of each group is taken";
+                  s3://bucket/folder, of which the newest backup is taken";
     let usage = "quorate restore [OPTIONS] <BACKUP>... --dir <DIRECTORY>\n       \
                  quorate restore [OPTIONS] <BACKUP>... --to <SERVER>\n       \
                  quorate restore [OPTIONS] <ARCHIVE> --dir <DIRECTORY> <--until <TIME>|--before-index <N>>";
@@ -67,12 +72,25 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if from_archive::is_requested(arguments) {
         return from_archive::run(arguments, wanted);
     }
+    let has_mixed_cuts = Cell::new(false);
+    let finish = |target: &Endpoint, aux: &AuxFields, omissions: &mut Omissions| {
+        if has_mixed_cuts.get() {
+            omissions.add_once(MIXED_CUTS_OMISSION);
+        }
+        apply_metadata(target, aux, omissions)
+    };
     let open = || {
         let mut backups = Vec::new();
         for argument in &arguments.positional {
-            backups.extend(locate_backups(argument, wanted.as_ref(), "restoring")?);
+            backups.extend(locate_backups(
+                argument,
+                wanted.as_ref(),
+                arguments,
+                "restoring",
+            )?);
         }
         let source = Source::from_files(arguments, &backups)?;
+        has_mixed_cuts.set(wanted.is_none() && source.has_mixed_cuts());
         // The files of a multi-part AOF are one backup.
         let files = if backups.len() == 1 {
             1
@@ -92,7 +110,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let recorded = wanted.as_ref().filter(|_| !arguments.has(ALLOW_PARTIAL));
             import_into_directory(arguments, &open, directory, &|target, aux, omissions| {
                 recorded.map_or(Ok(()), |slots| new_directory.record_slots(slots))?;
-                apply_metadata(target, aux, omissions)
+                finish(target, aux, omissions)
             })
         }
         (Some(to), None) => {
@@ -103,7 +121,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             let loaded = source.load(arguments, Loader::new(pipeline, filter)?, None);
             let mut omissions =
                 loaded.map_err(|reason| format!("{reason}, after FLUSHALL in every group"))?;
-            apply_metadata(&target, source.aux_fields(), &mut omissions)?;
+            finish(&target, source.aux_fields(), &mut omissions)?;
             omissions.finish(arguments)
         }
         _ => Err("exactly one of --dir and --to is required; see --help".into()),
@@ -172,6 +190,7 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
 pub fn locate_backups(
     argument: &str,
     wanted: Option<&SlotSet>,
+    arguments: &Arguments,
     verb: &str,
 ) -> Result<Vec<(PathBuf, SlotSet)>, String> {
     let is_file = match Path::new(argument).metadata() {
@@ -184,7 +203,26 @@ pub fn locate_backups(
         return Ok(vec![(argument.into(), wanted.cloned().unwrap_or_default())]);
     }
     let location = Location::parse(argument)?;
-    let newest = location.plan_restore(wanted, clock::now_ms() / 1000)?;
+    let now_s = clock::now_ms() / 1000;
+    let mut newest = location.plan_restore(wanted, now_s)?;
+    if wanted.is_none()
+        && !arguments.has(ALLOW_PARTIAL)
+        && let Some(complete) = location.newest_complete_backup(now_s)?
+        && complete != newest.files
+        && newest
+            .files
+            .iter()
+            .any(|(path, _)| read_cut_id(path).is_some())
+        && complete.iter().all(|(path, _)| read_cut_id(path).is_some())
+    {
+        for (path, _) in newest.files.iter().filter(|file| !complete.contains(file)) {
+            let path = path.display();
+            errln!(
+                "skipping {path}: its backup lacks a group; {ALLOW_PARTIAL} takes each group's newest file"
+            );
+        }
+        newest.files = complete;
+    }
     if newest.files.is_empty() {
         if GroupFolder::find_all(&location).is_ok_and(|groups| !groups.is_empty()) {
             return Err(format!(
@@ -208,6 +246,17 @@ pub fn locate_backups(
     // The slots recorded in a file take precedence over its folder's name.
     let part = |(path, slots)| (path, wanted.map_or(SlotSet::all(), |_| slots));
     Ok(newest.files.into_iter().map(part).collect())
+}
+
+/// The value of a group's [`CUT_FIELD`], if its file has one.
+pub fn read_cut_id(path: &Path) -> Option<Vec<u8>> {
+    let mut reader = FileReader::new(backup_store::open(path).ok()?).ok()?;
+    while let Item::Aux(name, value) = reader.next_item().ok()? {
+        if name == CUT_FIELD.as_bytes() {
+            return Some(value.to_vec());
+        }
+    }
+    None
 }
 
 /// Applies the backup's cluster-wide settings and ACL users to the target.

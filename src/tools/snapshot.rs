@@ -113,6 +113,8 @@ pub struct SnapshotSource {
     pub group: Group,
     /// The node could not confirm that it has every acknowledged write.
     pub may_lag: bool,
+    /// `link` already delivers the snapshot, as part of a cut.
+    pub has_started: bool,
     /// `None` if `INFO` was refused.
     info: Option<Info>,
 }
@@ -178,6 +180,7 @@ impl SnapshotSource {
             group,
             product: Product::Other,
             may_lag: false,
+            has_started: false,
             info: None,
         };
         let eventual = match source
@@ -280,7 +283,7 @@ impl SnapshotSource {
         })
     }
 
-    /// Sends `SYNC` and returns the RDB version of the file that `link` then delivers.
+    /// Sends `SYNC`, unless the snapshot has started, and returns the RDB version of the file that `link` then delivers.
     ///
     /// # Errors
     /// If the server rejects `SYNC`, the RDB header is missing or unsupported, or the snapshot's slot range differs
@@ -290,9 +293,24 @@ impl SnapshotSource {
             // Ignore the reply: Redis rejects this Valkey option.
             self.link.call(&["REPLCONF", "version", VALKEY_RELEASE])?;
         }
+        if !self.has_started {
+            request_full_sync(&mut self.link.client)
+                .map_err(|reason| format!("{}: {reason}", self.link.endpoint))?;
+        }
+        let (version, slots) = self.peek_header()?;
+        self.group
+            .check_slots(&slots)
+            .map_err(SyncError::SlotsChanged)?;
+        Ok(version)
+    }
+
+    /// The RDB version and the slots of the file that `link` is about to deliver.
+    ///
+    /// # Errors
+    /// The header is missing or unsupported.
+    pub fn peek_header(&mut self) -> Result<(u16, SlotSet), String> {
         let with_endpoint =
             |reason: &dyn std::fmt::Display| format!("{}: {reason}", self.link.endpoint);
-        request_full_sync(&mut self.link.client).map_err(|reason| with_endpoint(&reason))?;
         let mut header_bytes = match self.product {
             Product::Quorate => SLOTS_HEADER_BYTES,
             _ => HEADER_BYTES,
@@ -320,10 +338,7 @@ impl SnapshotSource {
                 }
                 _ => SlotSet::all(),
             };
-            self.group
-                .check_slots(&slots)
-                .map_err(SyncError::SlotsChanged)?;
-            return Ok(header.version());
+            return Ok((header.version(), slots));
         }
     }
 }

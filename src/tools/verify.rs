@@ -13,6 +13,7 @@ use crate::net::resp::parse_int;
 use crate::storage::backup_store::{SLOTS_FIELD, is_s3_url, missing_slots, parse_slots};
 
 use super::arguments::Arguments;
+use super::cut::MIXED_CUTS_OMISSION;
 use super::groups::record_missing_slots;
 use super::input::open_all;
 use super::loader::{corrupt_value_error, format_skipped_key, is_data_loss};
@@ -21,7 +22,7 @@ use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::records::{InputRecord, each_record};
 use super::replay::{is_ignored_command, resolve_aof_command};
-use super::restore::locate_backups;
+use super::restore::{locate_backups, read_cut_id};
 use super::{EntryPoint, Tool, manifest};
 
 pub const TOOL: Tool = Tool {
@@ -42,7 +43,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut omissions = Omissions::default();
     let argument = &arguments.positional[0];
-    let paths = locate_files(argument)?;
+    let paths = locate_files(argument, arguments)?;
     let mut held = Vec::new();
     let inputs = paths
         .iter()
@@ -70,6 +71,10 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if paths != [Path::new(argument)] {
         let missing = missing_slots(&held)
             .map_err(|twice| format!("two of the backups hold slots {twice}"))?;
+        let cuts = Vec::from_iter(paths.iter().map(|path| read_cut_id(path)));
+        if cuts.iter().any(|cut| *cut != cuts[0]) {
+            omissions.add_once(MIXED_CUTS_OMISSION);
+        }
         if !missing.is_empty() {
             omissions.add_once(&format!(
                 "the keys of slots {missing}, which no backup holds"
@@ -83,14 +88,14 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// The argument itself, unless it is a folder of backups.
-fn locate_files(argument: &str) -> Result<Vec<PathBuf>, String> {
+fn locate_files(argument: &str, arguments: &Arguments) -> Result<Vec<PathBuf>, String> {
     let path = Path::new(argument);
     let as_file = || Ok(vec![path.into()]);
     let is_aof = matches!(manifest::find(path), Ok(Some(_)));
     if is_aof || !path.is_dir() && !is_s3_url(path) {
         return as_file();
     }
-    match locate_backups(argument, None, "verifying") {
+    match locate_backups(argument, None, arguments, "verifying") {
         Ok(backups) => Ok(backups.into_iter().map(|(path, _)| path).collect()),
         // An object may have any name.
         Err(_) if is_s3_url(path) => as_file(),

@@ -204,6 +204,31 @@ pub const LOCK_WARNING_MS: u64 = 3000;
 /// How long a split or a move waits for the locks on its slots. New transactions on them wait meanwhile.
 pub const LOCK_DRAIN_MS: u64 = 2 * LOCK_TIMEOUT_MS;
 
+/// How long a leader pauses writes for the cut of a backup. After [`CUT_SHORT_ATTEMPTS`], each further attempt doubles
+/// that, up to [`CUT_PAUSE_MS_MAX`].
+pub const CUT_PAUSE_MS: u64 = 40;
+pub const CUT_PAUSE_MS_MAX: u64 = 640;
+
+/// These outlast the locks of a coordinator that has died.
+pub const CUT_SHORT_ATTEMPTS: u32 = 8;
+pub const CUT_ATTEMPTS_MAX: u32 = 16;
+
+/// The least time between two attempts at a cut.
+pub const CUT_RETRY_MS: u64 = 150;
+pub const CUT_CALL_TIMEOUT_MS: u64 = 1500;
+
+/// How long a node keeps other checkpoints from starting for a cut whose coordinator is silent.
+pub const CUT_RESERVATION_MS: u64 = 5000;
+
+/// How long a cut waits for the running checkpoints to end.
+pub const CUT_RESERVE_WAIT_MS: u64 = 30 * 60 * 1000;
+
+/// How long a scheduled backup waits for a group's leader before it leaves that group out.
+pub const CUT_LEADER_WAIT_MS: u64 = 5000;
+
+/// How long a tool's connection waits for a cut whose coordinator is silent.
+pub const CUT_TOOL_IDLE_MS: u64 = 30_000;
+
 /// A command that found a slot locked is sent again after the time that it has waited, divided by this.
 pub const LOCK_BACKOFF_DIVISOR: u64 = 16;
 

@@ -97,6 +97,8 @@ pub struct ReplconfOptions {
     /// The client announced `capa quorate`. If it also announced a Valkey version, that is ignored: it is meant for
     /// Valkey servers only.
     pub is_quorate: bool,
+    /// The token and the count of `quorate-cut`.
+    pub cut: Option<(u64, u16)>,
 }
 
 /// The `REPLCONF` option that asks which databases are eventually consistent, and therefore missing from RDB snapshots.

@@ -314,14 +314,22 @@ impl Read for RespClient {
 /// # Errors
 /// The server's error reply, or the I/O error.
 pub fn request_full_sync(client: &mut RespClient) -> Result<RdbTrailer, String> {
+    send_sync(client)?;
+    await_rdb_header(client)
+}
+
+/// The first half of [`request_full_sync`].
+///
+/// # Errors
+/// The I/O error.
+pub fn send_sync(client: &mut RespClient) -> Result<(), String> {
     let failed = |error: io::Error| error.to_string();
     // Error replies are ignored, because the sync works without either option.
     client.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
     client
         .call(&["REPLCONF", "rdb-only", "1"])
         .map_err(failed)?;
-    client.send(b"SYNC\r\n").map_err(failed)?;
-    await_rdb_header(client)
+    client.send(b"SYNC\r\n").map_err(failed)
 }
 
 /// The data that follows an RDB file in a full sync.

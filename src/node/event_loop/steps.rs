@@ -1,6 +1,7 @@
 //! The housekeeping of an event loop iteration: its start and end, the periodic tick, and the decision to sleep. Client
 //! requests and messages between cores are handled elsewhere. The *Raft core* is the core that runs Raft.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::clock;
@@ -12,9 +13,10 @@ use crate::node::cluster::referral::Referrals;
 use crate::node::core::checkpoint::InstallProgress;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
+use crate::node::groups::cuts::BackupSchedule;
+use crate::node::raft_core::BackupMode;
 use crate::node::raft_core::RaftCore;
 use crate::node::raft_status::RaftRole;
-use crate::psync::{self, Pipe};
 use crate::rt::{Parker, allocator};
 use crate::shard::Shard;
 
@@ -259,12 +261,18 @@ impl Engine {
         earliest.map_or(limit, |earliest| earliest.min(limit))
     }
 
-    /// On the core that runs Raft: writes a checkpoint, and passes it to `on_done` as an RDB file for a scheduled
-    /// backup.
-    pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
-        match &self.raft {
-            Some(raft) => psync::start_backup(raft, &self.catalog, on_done),
-            None => on_done(Err("this is not the Raft core".into())),
+    /// On the core that runs Raft: lets `schedule` take part in other groups' backups, and takes the snapshot that it
+    /// has requested, if any.
+    pub fn serve_backups(
+        &self,
+        schedule: &Arc<impl BackupSchedule + 'static>,
+        request: Option<BackupMode>,
+    ) {
+        if let Some(groups) = self.groups() {
+            groups.cuts.recorder.attach_schedule(schedule);
+        }
+        if let Some((raft, mode)) = self.raft.as_ref().zip(request) {
+            raft.back_up(mode, &self.catalog, schedule.clone());
         }
     }
 

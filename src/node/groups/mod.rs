@@ -15,6 +15,7 @@
 //! | `serve` | runs the commands that nodes of other groups forward to this group |
 //! | `fan_out`, `waits`, `parts` | run keyspace-wide and blocking commands as parts, under `keyspace-scope cluster` |
 //! | `transactions` | runs commands and transactions over several slots atomically, under the same setting |
+//! | `cuts` | takes a checkpoint of each group at one instant, for backups |
 //! | `events` | brings other groups' key events to this node's blocked, tracking and subscribed clients |
 //! | `mirror` | copies the shared catalog from the first group, which owns slot 0 |
 //! | `usage` | tracks shard sizes, and client commands that a split would affect |
@@ -38,6 +39,7 @@
 //!   commands (see `order::remote`). For the response, see `serve`.
 //! - `MoveSlots` (91): see `leader_calls`.
 //! - `PollKeyEvents` (92): see `events`.
+//! - `BackupCut` (94): see `cuts`.
 //! - `WaitForForwardedWriteAcks` (82): the group (u16), a log index (u64), the required number of replicas (u8),
 //!   whether the entry must be on their disks, and a timeout in ms (u16). The response is the number of replicas that
 //!   have the entry (u8).
@@ -56,6 +58,7 @@
 
 mod caller;
 mod calls;
+pub mod cuts;
 pub mod events;
 mod fan_out;
 pub mod fence;
@@ -100,6 +103,7 @@ use crate::shard::ForwardedCommand;
 
 use caller::GossipCaller;
 use calls::Forwarding;
+use cuts::Cuts;
 
 pub use events::GroupOutput;
 use events::{EventListener, EventSource, Output};
@@ -133,6 +137,7 @@ pub struct Groups {
     pub server: Rc<ForwardedCommandServer>,
     pub resolver: Rc<Resolver>,
     transactions: Rc<Transactions>,
+    pub cuts: Rc<Cuts>,
     pub output: Rc<Output>,
     pub event_source: Rc<EventSource>,
     pub event_listener: Rc<EventListener>,
@@ -172,6 +177,7 @@ impl Groups {
         let groups = Rc::new(Groups {
             server: ForwardedCommandServer::new(&node, &gossip, &locks, &mirror),
             transactions: Transactions::new(&node, &gossip, &forwarding, &resolver),
+            cuts: Cuts::new(&node, &locks),
             event_source: EventSource::new(&node),
             waits: RemoteWaits::new(&node, &forwarding, &output, &event_listener, &wait_queues),
             move_commands: MoveCommands::new(&node, &leader_calls),
@@ -207,6 +213,7 @@ impl Groups {
         self.gossip.apply_split_decisions();
         self.gossip.gossip_when_due();
         self.waits.tick();
+        self.cuts.recorder.tick();
         self.event_listener.update_event_demands();
         self.event_source.end_idle_streams();
         if self.node.map().version() > 0 || self.node.catalog().is_partitioned() {

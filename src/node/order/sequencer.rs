@@ -157,6 +157,7 @@ struct Schedule {
     status_polled_ms: u64,
     /// When to retry after a rejected batch.
     send_after_ms: u64,
+    are_proposals_held: bool,
 }
 
 /// The sequencer's event counters.
@@ -370,6 +371,13 @@ impl Sequencer {
 
     pub fn is_quarantined(&self) -> bool {
         self.state.borrow().is_quarantined()
+    }
+
+    /// Stops or resumes the proposal of entries. Reads go on meanwhile.
+    pub fn set_proposals_held(&self, are_held: bool) {
+        let schedule = &mut self.state.borrow_mut().schedule;
+        (schedule.are_proposals_held, schedule.needs_poll) = (are_held, true);
+        self.parker.notify();
     }
 
     /// Whether a proposal is in flight.
@@ -604,6 +612,9 @@ impl SequencerState {
 
     /// Builds and proposes entries up to the limit of entries in flight. Returns whether the group accepted any.
     fn propose(&mut self, group: &impl Proposer) -> bool {
+        if self.schedule.are_proposals_held {
+            return false;
+        }
         if self.schedule.polled_ms < self.schedule.send_after_ms {
             // The node is backing off, for example during a leadership transfer. It retries on the next timer tick at
             // the latest.

@@ -16,6 +16,7 @@
 #[cfg(test)]
 mod apply_tests;
 mod backlog;
+mod backups;
 mod catalog;
 mod degraded;
 #[cfg(not(feature = "sim"))]
@@ -44,6 +45,7 @@ mod step_down;
 mod timed_log;
 mod view;
 
+pub use backups::BackupMode;
 pub use catalog::catalog_of_witness;
 #[cfg(not(feature = "sim"))]
 pub use discard::discard_if_never_written;

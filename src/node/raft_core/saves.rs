@@ -3,13 +3,19 @@
 //! acknowledged before the request.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::psync::CheckpointProvider;
-use crate::rt;
-use crate::storage::checkpoint::Store;
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
 
-use super::RaftCore;
+use crate::node::groups::cuts::{CheckpointGate, GatedCheckpoints};
+use crate::psync::{CheckpointProvider, CutCallback, CutTicket};
+use crate::raft::Group;
+use crate::rt;
+use crate::storage::checkpoint::{CheckpointReader, Store};
+
+use super::{RaftCore, StateMachine};
 
 /// The kind of checkpoint request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +44,23 @@ pub struct SaveRequests {
     is_scheduled: Cell<bool>,
     /// `BGSAVE CANCEL` has stopped the running checkpoint.
     is_cancelled: Cell<bool>,
+    /// The gate of the checkpoint that is starting, if that is for a cut.
+    gate: Cell<Option<CheckpointGate>>,
 }
 
 impl SaveRequests {
     pub fn on_checkpoint_done(&self) {
         self.running.set(None);
         self.is_cancelled.set(false);
+        self.gate.take();
+    }
+
+    pub fn take_gate(&self) -> Option<CheckpointGate> {
+        self.gate.take()
+    }
+
+    pub fn cancel(&self) {
+        self.is_cancelled.set(true);
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -131,7 +148,7 @@ impl RaftCore {
         let on_start = move |saves: &SaveRequests| {
             (!was_scheduled || saves.is_scheduled.replace(false)).then_some(())
         };
-        self.spawn_checkpoint(kind, on_start, move |(), result| {
+        self.checkpoints().spawn(kind, on_start, move |(), result| {
             // A background checkpoint's result is only logged.
             if let Some(respond) = respond {
                 respond(result.map(|()| None));
@@ -154,14 +171,29 @@ impl RaftCore {
         if self.state_machine.is_finishing_checkpoint() {
             return Err("Background saving has written all keys and can no longer be cancelled");
         }
-        saves.is_cancelled.set(true);
+        saves.cancel();
         self.state_machine.abort_shard_snapshots();
         Ok("Background saving cancelled")
     }
 
+    pub(super) fn checkpoints(&self) -> Checkpoints {
+        Checkpoints {
+            group: self.group.clone(),
+            state_machine: self.state_machine.clone(),
+        }
+    }
+}
+
+/// Takes requested checkpoints, one after another.
+pub(super) struct Checkpoints {
+    group: Group,
+    state_machine: Rc<StateMachine>,
+}
+
+impl Checkpoints {
     /// Takes a checkpoint once the running one has ended. Calls `on_start` just before it starts, and does not start if
     /// that returns `None`. When it ends, calls `on_done` with the value from `on_start` and the checkpoint's result.
-    fn spawn_checkpoint<T>(
+    fn spawn<T>(
         &self,
         kind: SaveKind,
         on_start: impl FnOnce(&SaveRequests) -> Option<T> + 'static,
@@ -188,7 +220,36 @@ impl RaftCore {
     }
 }
 
+impl GatedCheckpoints for Checkpoints {
+    fn take_and_pin(
+        &self,
+        gate: Option<CheckpointGate>,
+    ) -> LocalBoxFuture<'static, Result<CheckpointReader, String>> {
+        let ((done, pinned), store) = (oneshot::channel(), self.state_machine.store.clone());
+        let on_start = |saves: &SaveRequests| {
+            saves.gate.set(gate);
+            Some(())
+        };
+        self.spawn(SaveKind::Queued, on_start, move |(), result| {
+            let pin = |()| {
+                store
+                    .newest_checkpoint_reader()
+                    .ok_or("there is no checkpoint to read".into())
+            };
+            drop(done.send(result.and_then(pin)));
+        });
+        Box::pin(async { pinned.await.unwrap_or(Err("the node is stopping".into())) })
+    }
+}
+
 impl CheckpointProvider for RaftCore {
+    fn join_cut(&self, ticket: CutTicket, callback: CutCallback) {
+        match &self.groups {
+            Some(groups) => groups.cuts.join(ticket, callback),
+            None => (callback.on_done)(Err("this node has no peer port".into())),
+        }
+    }
+
     fn is_witness(&self) -> bool {
         self.group.is_witness()
     }
@@ -209,11 +270,12 @@ impl CheckpointProvider for RaftCore {
             return;
         }
         let on_start = |saves: &SaveRequests| Some(saves.callbacks.take());
-        self.spawn_checkpoint(SaveKind::Queued, on_start, |callbacks, result| {
-            callbacks
-                .into_iter()
-                .for_each(|callback| callback(result.clone()));
-        });
+        self.checkpoints()
+            .spawn(SaveKind::Queued, on_start, |callbacks, result| {
+                callbacks
+                    .into_iter()
+                    .for_each(|callback| callback(result.clone()));
+            });
     }
 }
 

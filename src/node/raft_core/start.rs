@@ -299,6 +299,9 @@ pub async fn start_raft_with_storage(
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
     };
+    if let Some(groups) = &raft.groups {
+        groups.cuts.recorder.attach_checkpoints(raft.checkpoints());
+    }
     raft.finish_startup(config)
 }
 

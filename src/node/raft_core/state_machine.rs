@@ -19,6 +19,7 @@ use crate::base::limits::{
 };
 use crate::features::changes::FeedQueue;
 use crate::node::cluster::group_map::GroupMap;
+use crate::node::groups::cuts::CheckpointGate;
 use crate::node::groups::{GROUP_MAP_KEY, load_stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::ReplicationStreams;
@@ -263,6 +264,35 @@ impl StateMachine {
         }
     }
 
+    /// If the checkpoint is for a cut, waits until it may start. Returns where to report its position.
+    async fn pass_gate(&self) -> io::Result<Option<oneshot::Sender<u64>>> {
+        let Some(CheckpointGate {
+            is_reached,
+            mut opened,
+        }) = self.saves.take_gate()
+        else {
+            return Ok(None);
+        };
+        is_reached.set(true);
+        let report = loop {
+            let report =
+                net::with_timeout(Duration::from_millis(LOG_FREE_SPACE_POLL_MS), &mut opened).await;
+            if self.incoming.is_in_progress() || self.is_splitting() {
+                break None;
+            }
+            if let Some(report) = report {
+                break report.ok();
+            }
+        };
+        if report.is_none() {
+            self.saves.cancel();
+            return Err(io::Error::other(
+                "cancelled for a split, or for another node's checkpoint",
+            ));
+        }
+        Ok(report)
+    }
+
     /// Writes a checkpoint, and a full one in its place if it fails its verification.
     async fn write_verified_checkpoint(&self) -> io::Result<CheckpointMeta> {
         let mut is_retry = false;
@@ -283,6 +313,7 @@ impl StateMachine {
     async fn write_checkpoint(&self) -> io::Result<CheckpointMeta> {
         self.wait_until_checkpoint_allowed().await?;
         self.check_not_cancelled()?;
+        let report = self.pass_gate().await?;
         let position = self.sequencer.position();
         let origin = CheckpointPosition {
             term: position.term,
@@ -295,6 +326,10 @@ impl StateMachine {
         let (done, all_shards_done) = oneshot::channel();
         self.replicas.mark_checkpoint(position.index);
         self.sequencer.take_snapshot(writer.sink());
+        if let Some(report) = report {
+            // The cut may have been given up.
+            let _ = report.send(position.index);
+        }
         *self.snapshot.borrow_mut() = Some(ShardSnapshots {
             pending_shards: self.shards,
             error: None,

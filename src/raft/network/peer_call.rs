@@ -175,6 +175,8 @@ peer_calls! {
     PollKeyEvents = 92,
     /// As `CatalogDifference`, but fails if the response would delay the connection's other calls.
     SmallCatalogDifference = 93,
+    /// A step towards checkpoints of all groups at one instant.
+    BackupCut = 94,
 }
 
 impl PeerCall {
@@ -245,6 +247,7 @@ mod tests {
             (91, PeerCall::MoveSlots),
             (92, PeerCall::PollKeyEvents),
             (93, PeerCall::SmallCatalogDifference),
+            (94, PeerCall::BackupCut),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

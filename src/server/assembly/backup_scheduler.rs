@@ -6,22 +6,24 @@
 //! restarted node does not repeat a backup, and nodes that share a location make only one. The leader makes the backup;
 //! a follower takes over if the leader has not made it in time. A backup that is dated in the future is reported, and
 //! otherwise ignored. In a cluster of several Raft groups, each group has its own location
-//! (`storage/backup_store/groups.rs`).
+//! (`storage/backup_store/groups.rs`), and whichever group is due first makes all others write their file too, of the
+//! same instant (`node/groups/cuts/`).
 
 use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
-
-use crossbeam::channel::{Sender, bounded};
 
 use crate::base::clock;
 use crate::base::config::{BackupPlan, Config};
 use crate::base::metrics::BackupInfo;
 use crate::base::slot_set::SlotSet;
 use crate::base::sync::{Mutex, unpoisoned};
-use crate::psync::{GROUPS_FORMING_ERROR, Pipe, PipeReader};
+use crate::node::{BackupMode, BackupSchedule, ScheduledSnapshot};
+use crate::psync::{GROUPS_FORMING_ERROR, PipeReader};
 use crate::raft::NOTHING_APPLIED_ERROR;
 use crate::rt;
-use crate::storage::backup_store::{self, CopyStats, Location, StoredBackup};
+use crate::storage::backup_store::{self, Location, StoredBackup};
+
+use super::backup_retention::Retention;
 
 /// The delay before a failed backup is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -32,9 +34,9 @@ const TAKEOVER_DELAY_MAX_S: u64 = 3600;
 /// How often a follower checks for another node's backup, in seconds.
 const FOLLOWER_POLL_INTERVAL_S: u64 = 60;
 
-/// The channel on which the Raft core (the event-loop thread that runs Raft) replies with a pipe that streams a
-/// snapshot of the data.
-pub(crate) type SnapshotRequest = Sender<Result<Pipe, String>>;
+/// How often in a period a node asks the other groups to write a backup with it. A node whose own writes keep failing
+/// then goes on alone, or the others would write a backup every minute.
+const JOINT_ATTEMPTS_MAX: u32 = 3;
 
 /// State shared between the backup thread and the Raft core.
 #[derive(Default)]
@@ -49,7 +51,11 @@ struct SchedulerState {
     is_leader: bool,
     /// The hash slots of this node's Raft group.
     slots: SlotSet,
-    snapshot_request: Option<SnapshotRequest>,
+    /// This period still lacks its backup.
+    is_due: bool,
+    snapshot_request: Option<BackupMode>,
+    /// What the Raft core has delivered.
+    snapshot: Option<Result<ScheduledSnapshot, String>>,
     info: BackupInfo,
     is_stopped: bool,
 }
@@ -72,6 +78,30 @@ struct TakeoverTimer {
     takeover_at_s: u64,
 }
 
+/// What the backup thread remembers between two checks.
+#[derive(Default)]
+struct Progress {
+    takeover: TakeoverTimer,
+    /// The start of a period, and how many attempts in a row have failed in it.
+    failures: (u64, u32),
+    retention: Retention,
+}
+
+impl BackupSchedule for BackupScheduler {
+    fn is_due(&self) -> Option<bool> {
+        let state = self.state.lock();
+        (state.plan.is_some() && !state.is_stopped).then_some(state.is_due)
+    }
+
+    fn deliver(&self, snapshot: Result<ScheduledSnapshot, String>) {
+        let mut state = self.state.lock();
+        if !state.is_stopped {
+            (state.snapshot, state.snapshot_request) = (Some(snapshot), None);
+            self.state_changed.notify_all();
+        }
+    }
+}
+
 impl BackupScheduler {
     pub fn configure(&self, config: &Config) {
         let plan = config.backup_plan();
@@ -84,14 +114,13 @@ impl BackupScheduler {
 
     /// Updates the leadership and the group's slots, and returns the pending snapshot request, if any. Called by the
     /// Raft core.
-    pub fn update(&self, is_leader: bool, slots: &SlotSet) -> Option<SnapshotRequest> {
+    pub fn update(&self, is_leader: bool, slots: &SlotSet) -> Option<BackupMode> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
             self.state_changed.notify_all();
         }
         if state.slots != *slots {
-            // Drop a pending request, because it was made for the old slots.
-            (state.slots, state.snapshot_request) = (slots.clone(), None);
+            state.slots = slots.clone();
             self.state_changed.notify_all();
         }
         state.snapshot_request.take()
@@ -109,7 +138,7 @@ impl BackupScheduler {
     /// Stops the backup thread. Called when the node has stopped.
     pub fn stop(&self) {
         let mut state = self.state.lock();
-        (state.is_stopped, state.snapshot_request) = (true, None);
+        (state.is_stopped, state.snapshot_request, state.snapshot) = (true, None, None);
         self.state_changed.notify_all();
     }
 
@@ -127,9 +156,9 @@ impl BackupScheduler {
 
     fn run(&self) {
         let (mut last_job, mut pause) = (None, Duration::ZERO);
-        let mut takeover = TakeoverTimer::default();
+        let mut progress = Progress::default();
         while let Some(job) = self.wait_for_job(last_job.as_ref(), pause) {
-            let result = self.back_up_if_due(&job, &mut takeover);
+            let result = self.back_up_if_due(&job, &mut progress);
             let mut state = self.state.lock();
             state.info.is_running = false;
             pause = match result {
@@ -176,7 +205,10 @@ impl BackupScheduler {
             if last_job.is_some_and(|last_job| last_job.slots != job.slots) {
                 (state.info.last_ms, state.info.last_bytes) = (0, 0);
             }
-            if remaining.is_zero() || last_job.is_some_and(|last_job| *last_job != job) {
+            if remaining.is_zero()
+                || state.snapshot.is_some()
+                || last_job.is_some_and(|last_job| *last_job != job)
+            {
                 return Some(job);
             }
             state = unpoisoned(self.state_changed.wait_timeout(state, remaining)).0;
@@ -184,28 +216,33 @@ impl BackupScheduler {
     }
 
     /// Makes a backup if one is due. Returns the time until the next check.
-    fn back_up_if_due(
-        &self,
-        job: &BackupJob,
-        takeover: &mut TakeoverTimer,
-    ) -> Result<Duration, String> {
+    fn back_up_if_due(&self, job: &BackupJob, progress: &mut Progress) -> Result<Duration, String> {
         let BackupJob { plan, slots, .. } = job;
+        let delivered = self.state.lock().snapshot.take();
+        let root = Location::parse(&plan.destination)?;
+        if let Some(snapshot) = delivered {
+            return self.write_backup(&root, plan, snapshot?, &mut progress.retention);
+        }
         if slots.is_empty() {
             return Ok(RETRY_DELAY);
         }
-        let root = Location::parse(&plan.destination)?;
         let location = root.for_group(slots);
         let now_s = clock::now_ms() / 1000;
         let start_s = now_s - now_s % plan.interval_s;
         let next = Duration::from_secs(start_s + plan.interval_s - now_s);
         let stored = location.list_dated_backups()?;
         let newest = self.update_status(&stored, now_s, start_s + plan.interval_s);
-        if newest.is_some_and(|newest| {
+        let is_done = newest.is_some_and(|newest| {
             newest.started_s >= start_s && !root.has_newer_backup_elsewhere(slots, newest.started_s)
-        }) {
+        });
+        self.state.lock().is_due = !is_done;
+        if is_done {
+            progress.failures.1 = 0;
+            let recheck = progress.retention.prune_if_complete(&root, plan.keep)?;
             self.state.lock().info.error = None;
-            return Ok(next);
+            return Ok(recheck.map_or(next, |recheck| recheck.min(next)));
         }
+        let takeover = &mut progress.takeover;
         if takeover.period_start_s != start_s {
             let delay_s = (plan.interval_s / 4).min(TAKEOVER_DELAY_MAX_S);
             // Jitter, so that the followers do not all take over at once.
@@ -218,17 +255,25 @@ impl BackupScheduler {
             ));
         }
         root.await_later_second(slots);
-        let name = backup_store::backup_file_name(clock::now_ms() / 1000);
-        let copied = self.write_backup(&location, &name, slots)?;
-        tracing::info!("backup {}: {copied}", location.path(&name).display());
-        let mut state = self.state.lock();
-        state.info.last_ms = clock::now_ms();
-        (state.info.last_bytes, state.info.error) = (copied.bytes, None);
-        drop(state);
-        if plan.keep > 0 {
-            root.prune(slots, plan.keep, &name)?;
-        }
-        Ok(Duration::ZERO)
+        let (period_start_s, failure_count) = progress.failures;
+        let failure_count = if period_start_s == start_s {
+            failure_count
+        } else {
+            0
+        };
+        progress.failures = (start_s, failure_count + 1);
+        let mode = match failure_count < JOINT_ATTEMPTS_MAX {
+            true => BackupMode::WithOtherGroups,
+            false => BackupMode::Alone,
+        };
+        let pause = self.write_backup(
+            &root,
+            plan,
+            self.request_snapshot(mode)?,
+            &mut progress.retention,
+        )?;
+        progress.failures.1 = 0;
+        Ok(pause)
     }
 
     /// Updates the status for `INFO` from the stored backups, including those from before a restart or from other
@@ -262,21 +307,49 @@ impl BackupScheduler {
         Some(newest)
     }
 
+    fn request_snapshot(&self, mode: BackupMode) -> Result<ScheduledSnapshot, String> {
+        let mut state = self.state.lock();
+        state.info.is_running = true;
+        state.snapshot_request = state.snapshot.is_none().then_some(mode);
+        while state.snapshot.is_none() && !state.is_stopped {
+            state = unpoisoned(self.state_changed.wait(state));
+        }
+        state
+            .snapshot
+            .take()
+            .unwrap_or(Err("the node has stopped".into()))
+    }
+
+    /// Returns the time until the next check.
     fn write_backup(
         &self,
-        location: &Location,
-        name: &str,
-        slots: &SlotSet,
-    ) -> Result<CopyStats, String> {
-        let (request, response) = bounded(1);
-        let mut state = self.state.lock();
-        if state.is_stopped || state.slots != *slots {
-            return Err("the node has stopped, or its group's slots have changed".into());
+        root: &Location,
+        plan: &BackupPlan,
+        snapshot: ScheduledSnapshot,
+        retention: &mut Retention,
+    ) -> Result<Duration, String> {
+        let ScheduledSnapshot {
+            rdb,
+            started_s,
+            slots,
+            all_slots,
+        } = snapshot;
+        if slots.is_empty() {
+            return Ok(RETRY_DELAY);
         }
-        (state.info.is_running, state.snapshot_request) = (true, Some(request));
+        self.state.lock().info.is_running = true;
+        let (location, name) = (
+            root.for_group(&slots),
+            backup_store::backup_file_name(started_s),
+        );
+        let copied = location.write(&name, PipeReader::from(rdb))?;
+        tracing::info!("backup {}: {copied}", location.path(&name).display());
+        let mut state = self.state.lock();
+        state.info.last_ms = clock::now_ms();
+        (state.info.last_bytes, state.info.error) = (copied.bytes, None);
         drop(state);
-        let response = response.recv().map_err(|_| "the node has stopped")?;
-        location.write(name, PipeReader::from(response?))
+        retention.on_written(root, plan, started_s, slots, all_slots)?;
+        Ok(Duration::ZERO)
     }
 }
 

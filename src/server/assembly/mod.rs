@@ -6,6 +6,7 @@
 //! - When the node stops, for whatever reason, the background threads end and every thread or future that waits for the
 //!   node is woken.
 
+mod backup_retention;
 mod backup_scheduler;
 mod frontends;
 mod lifecycle;

@@ -95,9 +95,11 @@ impl NodeState {
         self.replicaof
             .update(is_leader, engine.source(), engine.cluster_version());
         let is_serving = is_serving && engine.home_range().count() > 0;
-        if is_serving && let Some(request) = self.backups.update(is_leader, engine.slots()) {
-            // The send fails only if the scheduler has ended.
-            engine.back_up(move |pipe| drop(request.send(pipe)));
+        if is_serving {
+            engine.serve_backups(
+                &self.backups,
+                self.backups.update(is_leader, engine.slots()),
+            );
         }
     }
 

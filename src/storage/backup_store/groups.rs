@@ -27,6 +27,10 @@ pub const SLOTS_FIELD: &str = "quorate-slots";
 /// out.
 pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
 
+/// The RDB auxiliary field that says which instant of the cluster a group's snapshot holds. Files with the same value
+/// are consistent. It follows [`SLOTS_FIELD`], and is absent below cluster version 4.
+pub const CUT_FIELD: &str = "quorate-cut";
+
 const FOLDER_PREFIX: &str = "slots-";
 
 /// Parses slots in their `Display` form: `0-8191`, `7` for a single slot, or several of those between commas.
@@ -190,6 +194,50 @@ impl Location {
             files,
             future_dated,
         })
+    }
+
+    /// The files of the newest backup that has all slots under one name and is not dated in the future, in slot order.
+    ///
+    /// # Errors
+    /// The location cannot be listed.
+    pub fn newest_complete_backup(
+        &self,
+        now_s: u64,
+    ) -> Result<Option<Vec<(PathBuf, SlotSet)>>, String> {
+        let (mut all, latest) = (
+            self.list_files_for_slots(&SlotSet::all())?,
+            backup_file_name(now_s + BACKUP_CLOCK_SKEW_S_MAX),
+        );
+        all.retain(|backup| is_backup_name(&backup.name) && backup.name <= latest);
+        all.sort_by_key(|backup| (backup.name.clone(), backup.slots.first()));
+        let is_complete = |files: &&[BackupFile]| {
+            missing_slots(files.iter().map(|file| &file.slots)) == Ok(SlotSet::empty())
+        };
+        let locate = |file: &BackupFile| {
+            (
+                self.for_group(&file.slots).path(&file.name),
+                file.slots.clone(),
+            )
+        };
+        let newest = all
+            .chunk_by(|one, other| one.name == other.name)
+            .rfind(is_complete);
+        Ok(newest.map(|files| files.iter().map(locate).collect()))
+    }
+
+    /// Whether the group of `slots` writes to this location, but has yet to finish its file `name`.
+    ///
+    /// # Errors
+    /// The location cannot be listed.
+    pub fn awaits_file(&self, slots: &SlotSet, name: &str) -> Result<bool, String> {
+        let files = self.for_group(slots).list()?;
+        Ok(!files.is_empty() && !files.contains_key(name))
+    }
+
+    /// # Errors
+    /// The file exists, and cannot be removed.
+    pub fn remove_backup(&self, slots: &SlotSet, name: &str) -> Result<(), String> {
+        self.for_group(slots).remove(name)
     }
 
     /// Applies retention after the group that owns `slots` has written the backup `created`. That group keeps its

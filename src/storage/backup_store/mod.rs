@@ -54,7 +54,7 @@ use upload::Upload;
 
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
 pub use file::{BackupWriter, FILE_LOCKED_ERROR, FileAccess};
-pub use groups::{MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
+pub use groups::{CUT_FIELD, MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
 pub use metadata::BackupMetadata;
 pub use output::Output;
 pub use upload::abort_open_uploads;

@@ -18,7 +18,7 @@ use crate::base::retry::Deadline;
 use crate::base::slot::SLOTS;
 use crate::base::slot_set::SlotSet;
 use crate::command::cross_group::{
-    FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, PREPARE_ID, YIELD_ID, key_slots,
+    FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, PREPARE_ID, StepHead, YIELD_ID, key_slots,
 };
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::{decode_queued_command, mutation};
@@ -52,6 +52,8 @@ struct LockQueue {
     last_ticket: u64,
     /// No lock on these slots is admitted.
     drains: Vec<Weak<SlotSet>>,
+    /// While this lives, no transaction may take its first lock here.
+    barrier: Weak<()>,
     /// The slots of the locks that have timed out. A request for one holds up nobody, or an outage would spread.
     overdue_slots: Option<SlotSet>,
     has_admitted_prepare: bool,
@@ -85,16 +87,18 @@ impl LockQueue {
         self.drains.retain(|drain| drain.strong_count() > 0);
     }
 
+    fn is_drained(&self, prepare: &WaiterKey) -> bool {
+        let mut drains = self.drains.iter().filter_map(Weak::upgrade);
+        drains.any(|drained| prepare.overlaps(&drained))
+    }
+
     fn must_yield(&self, prepare: &WaiterKey) -> bool {
         let ticket = self
             .waiters
             .get(prepare)
             .map_or(u64::MAX, |waiter| waiter.ticket);
         let slots = SlotSet::from_slots(prepare.slots.iter().copied());
-        self.drains
-            .iter()
-            .filter_map(Weak::upgrade)
-            .any(|drained| drained.overlaps(&slots))
+        self.is_drained(prepare)
             || self
                 .waiters
                 .iter()
@@ -128,6 +132,12 @@ fn is_prepare(command: &[u8]) -> bool {
     mutation::parse_header(command).is_some_and(|header| header.id == PREPARE_ID)
 }
 
+/// Whether `group` is the first participant of a `__prepare`.
+fn is_first_prepare(command: &[u8], group: u16) -> bool {
+    let head = mutation::first_argument(command).and_then(StepHead::decode);
+    head.is_some_and(|head| head.attempt.participants.first() == Some(&group))
+}
+
 /// Admits new locks on this group's slots.
 pub struct Locks {
     node: Rc<LocalNode>,
@@ -155,13 +165,21 @@ impl Locks {
         }
         let (sender, mut queue) = (sender?, self.queue.borrow_mut());
         queue.has_admitted_prepare = true;
-        if queue.waiters.is_empty() && queue.drains.is_empty() {
+        let (is_barred, group) = (queue.barrier.strong_count() > 0, self.node.group().id());
+        if queue.waiters.is_empty() && queue.drains.is_empty() && !is_barred {
             return Some(request);
         }
         rewrite_request(&request, 0, |command, out| {
+            let key = || WaiterKey::new(sender, command);
             match is_prepare(command)
-                && WaiterKey::new(sender, command).is_some_and(|key| queue.must_yield(&key))
-            {
+                && match is_barred {
+                    // A later participant must not yield to a waiter that is barred.
+                    true => {
+                        is_first_prepare(command, group)
+                            || key().is_some_and(|key| queue.is_drained(&key))
+                    }
+                    false => key().is_some_and(|key| queue.must_yield(&key)),
+                } {
                 true => mutation::write_slices(out, YIELD_ID, mutation::NO_SINGLE_SLOT, 0, &[]),
                 false => out.extend_from_slice(command),
             }
@@ -191,6 +209,30 @@ impl Locks {
         }
     }
 
+    /// Keeps new transactions from starting in this group while the result lives. Those that hold locks elsewhere go on.
+    pub fn bar_new_transactions(&self) -> Rc<()> {
+        let barrier = Rc::new(());
+        self.queue.borrow_mut().barrier = Rc::downgrade(&barrier);
+        barrier
+    }
+
+    /// Waits until every `__prepare` that was admitted so far is applied.
+    ///
+    /// # Errors
+    /// This node no longer leads.
+    pub async fn await_admitted_prepares(&self) -> Result<(), MembershipChangeError> {
+        if self.queue.borrow().has_admitted_prepare {
+            self.write_barrier_entry().await?;
+        }
+        Ok(())
+    }
+
+    /// This empty write follows every `__prepare` that was admitted before.
+    async fn write_barrier_entry(&self) -> Result<(), MembershipChangeError> {
+        self.node.run_internal_command(FORGET_ID, &[b""]).await?;
+        Ok(())
+    }
+
     /// Waits until none of `slots` is locked. They stay so while the result lives and this node leads in this term, in
     /// which it must already have applied an entry.
     ///
@@ -210,8 +252,7 @@ impl Locks {
         if !queue.borrow().has_admitted_prepare && self.node.catalog().locked_slots().is_none() {
             return Ok(slots);
         }
-        // This empty write follows every `__prepare` that was admitted before.
-        self.node.run_internal_command(FORGET_ID, &[b""]).await?;
+        self.write_barrier_entry().await?;
         let deadline = Deadline::in_ms(LOCK_DRAIN_MS);
         let wanted = slots.to_string();
         while self

@@ -1,0 +1,362 @@
+//! Drives the attempts at one cut.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::BufMut;
+use futures::future::{join_all, try_join_all};
+
+use crate::base::address::NodeAddress;
+use crate::base::clock;
+use crate::base::limits::{
+    CUT_ATTEMPTS_MAX, CUT_CALL_TIMEOUT_MS, CUT_LEADER_WAIT_MS, CUT_PAUSE_MS, CUT_PAUSE_MS_MAX,
+    CUT_RESERVE_WAIT_MS, CUT_RETRY_MS, CUT_SHORT_ATTEMPTS,
+};
+use crate::base::retry::Deadline;
+use crate::base::slot_set::SlotSet;
+use crate::node::cluster::rpc;
+use crate::node::groups::local_node::LocalNode;
+use crate::raft::PeerCall;
+use crate::rt::{self, net};
+use crate::storage::backup_store::missing_slots;
+
+use super::request::{CutRequest, Interest, LogEnd, Offer, Purpose};
+
+#[derive(Debug)]
+pub enum CutError {
+    /// A group is below cluster version 4.
+    Unsupported,
+    /// This node's own group has no leader.
+    NoLeader,
+    Failed(String),
+}
+
+impl fmt::Display for CutError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reason = match self {
+            CutError::Unsupported => "one is below cluster version 4",
+            CutError::NoLeader => "one has no leader",
+            CutError::Failed(reason) => reason,
+        };
+        write!(f, "the groups have found no common instant: {reason}")
+    }
+}
+
+/// Why an attempt has taken no cut.
+enum Setback {
+    /// Nothing was paused. The error is final once the coordinator has waited for this many milliseconds.
+    Wait(CutError, u64),
+    Failed(String),
+}
+
+enum CallFailure {
+    Silent,
+    Refused(String),
+}
+
+/// The two members of a group that take part. They may be the same.
+struct Party {
+    group: u16,
+    leader: NodeAddress,
+    recorder: NodeAddress,
+}
+
+pub struct Coordinator<'n> {
+    node: &'n LocalNode,
+    id: u64,
+    purpose: Purpose,
+    /// The number of groups that a tool has connected to.
+    group_count: Option<u16>,
+    /// The nodes that may hold a reservation.
+    recorders: Vec<NodeAddress>,
+    /// Until then, a scheduled backup waits for a group without a leader.
+    leader_deadline: Deadline,
+}
+
+impl<'n> Coordinator<'n> {
+    pub fn new(node: &'n LocalNode, purpose: Purpose, group_count: Option<u16>) -> Coordinator<'n> {
+        Coordinator {
+            node,
+            id: rand::random(),
+            purpose,
+            group_count,
+            recorders: Vec::new(),
+            leader_deadline: Deadline::in_ms(CUT_LEADER_WAIT_MS),
+        }
+    }
+
+    /// Takes the cut, unless it is no longer wanted.
+    pub async fn run(mut self, is_wanted: impl Fn() -> bool) -> Result<(), CutError> {
+        let (mut failure_count, mut waiting_since_ms) = (0, clock::monotonic_ms());
+        let result = loop {
+            if !is_wanted() {
+                break Ok(());
+            }
+            let doublings = (failure_count + 1u32).saturating_sub(CUT_SHORT_ATTEMPTS);
+            let pause_ms = (CUT_PAUSE_MS << doublings).min(CUT_PAUSE_MS_MAX);
+            match self.attempt(pause_ms).await {
+                Ok(()) => return Ok(()),
+                Err(_) if self.node.has_stopped() => {
+                    break Err(CutError::Failed("the node is stopping".into()));
+                }
+                Err(Setback::Wait(error, limit_ms))
+                    if clock::monotonic_ms() >= waiting_since_ms + limit_ms =>
+                {
+                    break Err(error);
+                }
+                Err(Setback::Wait(..)) => {}
+                Err(Setback::Failed(reason)) => {
+                    tracing::debug!("no cut with a pause of {pause_ms} ms: {reason}");
+                    (failure_count, waiting_since_ms) = (failure_count + 1, clock::monotonic_ms());
+                    if failure_count == CUT_ATTEMPTS_MAX {
+                        break Err(CutError::Failed(reason));
+                    }
+                }
+            }
+            // The jitter keeps two cuts apart.
+            let delay_ms = CUT_RETRY_MS + pause_ms + rand::random::<u64>() % CUT_RETRY_MS;
+            rt::sleep(Duration::from_millis(delay_ms)).await;
+        };
+        let cancel = CutRequest::Cancel { id: self.id };
+        join_all(self.recorders.iter().map(|node| self.call(node, &cancel))).await;
+        result.or_else(|error| if is_wanted() { Err(error) } else { Ok(()) })
+    }
+
+    fn call(
+        &self,
+        node: &NodeAddress,
+        request: &CutRequest,
+    ) -> impl Future<Output = Result<String, CallFailure>> + use<> {
+        let mut message = self.node.request_header(PeerCall::BackupCut);
+        message.put_slice(request.to_string().as_bytes());
+        let response = self.node.call_node(node, message);
+        async move {
+            let response =
+                net::with_timeout(Duration::from_millis(CUT_CALL_TIMEOUT_MS), response).await;
+            let response = response.and_then(Result::ok).ok_or(CallFailure::Silent)?;
+            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            let refusal = || CallFailure::Refused(text(response.get(1..).unwrap_or_default()));
+            rpc::parse_ok(&response).map(text).ok_or_else(refusal)
+        }
+    }
+
+    /// Sends each group a request at once, and returns the responses or the first failure.
+    async fn call_each<'p>(
+        &self,
+        parties: &'p [Party],
+        request: impl Fn(usize, &'p Party) -> (&'p NodeAddress, CutRequest),
+    ) -> Result<Vec<String>, String> {
+        let call = |(index, party): (usize, &'p Party)| {
+            let (node, request) = request(index, party);
+            let response = self.call(node, &request);
+            async move {
+                response.await.map_err(|failure| match failure {
+                    CallFailure::Silent => {
+                        format!("group {}: {node} does not respond", party.group)
+                    }
+                    CallFailure::Refused(reason) => format!("group {}: {reason}", party.group),
+                })
+            }
+        };
+        try_join_all(parties.iter().enumerate().map(call)).await
+    }
+
+    async fn attempt(&mut self, pause_ms: u64) -> Result<(), Setback> {
+        let (id, purpose) = (self.id, self.purpose);
+        let (parties, has_all_groups) = self.find_parties().await?;
+        for party in &parties {
+            if !self.recorders.contains(&party.recorder) {
+                self.recorders.push(party.recorder.clone());
+            }
+        }
+        let reserve = self.call_each(&parties, |_, party| {
+            (&party.recorder, CutRequest::Reserve { id })
+        });
+        if reserve
+            .await
+            .map_err(Setback::Failed)?
+            .iter()
+            .any(|is_ready| is_ready != "true")
+        {
+            let reason = "another checkpoint does not end".into();
+            return Err(Setback::Wait(CutError::Failed(reason), CUT_RESERVE_WAIT_MS));
+        }
+        let ends = match self
+            .pause_and_start(&parties, pause_ms, has_all_groups)
+            .await
+        {
+            Ok(ends) => ends,
+            Err(reason) => {
+                let resume = CutRequest::Resume { id };
+                join_all(
+                    parties
+                        .iter()
+                        .map(|party| self.call(&party.leader, &resume)),
+                )
+                .await;
+                return Err(Setback::Failed(reason));
+            }
+        };
+        let started_s = clock::now_ms() / 1000;
+        let commit = |index: usize| CutRequest::Commit {
+            id,
+            purpose,
+            started_s,
+            slots: ends[index].slots.clone(),
+            all_slots: Vec::from_iter(ends.iter().map(|end| end.slots.clone())),
+        };
+        let calls = parties
+            .iter()
+            .enumerate()
+            .map(|(index, party)| self.call(&party.recorder, &commit(index)));
+        // Another recorder's failure is its own to report.
+        let mut results = parties.iter().zip(join_all(calls).await);
+        match results
+            .any(|(party, result)| party.recorder == self.node.cluster.address && result.is_ok())
+        {
+            true => Ok(()),
+            false => Err(Setback::Failed("this node has lost its checkpoint".into())),
+        }
+    }
+
+    async fn pause_and_start(
+        &self,
+        parties: &[Party],
+        pause_ms: u64,
+        has_all_groups: bool,
+    ) -> Result<Vec<LogEnd>, String> {
+        let (id, groups) = (
+            self.id,
+            SlotSet::from_slots(parties.iter().map(|party| party.group)),
+        );
+        // A checkpoint that starts in vain delays the next attempt, so the last two rounds get a quarter of the pause.
+        let start_deadline = Deadline::in_ms(pause_ms * 3 / 4);
+        let drain = || CutRequest::Drain {
+            id,
+            pause_ms,
+            groups: groups.clone(),
+        };
+        self.call_each(parties, |_, party| (&party.leader, drain()))
+            .await?;
+        let ends = self
+            .call_each(parties, |_, party| (&party.leader, CutRequest::Hold { id }))
+            .await?;
+        let ends: Option<Vec<LogEnd>> = ends.iter().map(|end| LogEnd::parse(end)).collect();
+        let ends = ends.ok_or("unexpected response")?;
+        let missing = missing_slots(ends.iter().map(|end| &end.slots));
+        if !missing.is_ok_and(|missing| missing.is_empty() || !has_all_groups)
+            || ends.iter().any(|end| end.slots.is_empty())
+        {
+            return Err("slots are changing their owner".into());
+        }
+        if start_deadline.has_passed() {
+            return Err("their commits or round trips take too long".into());
+        }
+        let start = |index: usize| CutRequest::Start {
+            id,
+            index: ends[index].index,
+        };
+        self.call_each(parties, |index, party| (&party.recorder, start(index)))
+            .await?;
+        let release = |LogEnd { term, index, .. }: &LogEnd| CutRequest::Release {
+            id,
+            term: *term,
+            index: *index,
+        };
+        self.call_each(parties, |index, party| {
+            (&party.leader, release(&ends[index]))
+        })
+        .await?;
+        Ok(ends)
+    }
+
+    /// Also returns whether the parties are all groups that have slots.
+    async fn find_parties(&self) -> Result<(Vec<Party>, bool), Setback> {
+        let own_group = self.node.group().id();
+        let groups = BTreeSet::from_iter(self.node.map().ids().chain([own_group]));
+        let offers = join_all(groups.iter().map(|group| self.collect_offers(*group))).await;
+        let (mut parties, mut has_all_groups, mut lacks_leader) = (Vec::new(), true, false);
+        for (group, offers) in groups.into_iter().zip(offers) {
+            let offers = offers.map_err(|error| Setback::Wait(error, 0))?;
+            match offers.iter().find(|(_, offer)| offer.is_leader) {
+                None if group == own_group => {
+                    return Err(Setback::Wait(CutError::NoLeader, CUT_LEADER_WAIT_MS));
+                }
+                None => (has_all_groups, lacks_leader) = (false, true),
+                Some((_, offer)) if !offer.has_slots => {}
+                Some((leader, _)) => match self.choose_recorder(group, &offers) {
+                    Some(recorder) => parties.push(Party {
+                        group,
+                        leader: leader.clone(),
+                        recorder: recorder.clone(),
+                    }),
+                    None => has_all_groups = false,
+                },
+            }
+        }
+        let is_complete = match self.group_count {
+            Some(count) => parties.len() == usize::from(count),
+            None => {
+                !lacks_leader && !self.node.map().has_unmapped_slots()
+                    || self.leader_deadline.has_passed()
+            }
+        };
+        if !is_complete || parties.iter().all(|party| party.group != own_group) {
+            let reason = "one has no leader or no slots, or this node cannot reach it".into();
+            return Err(Setback::Wait(
+                CutError::Failed(reason),
+                2 * CUT_LEADER_WAIT_MS,
+            ));
+        }
+        Ok((parties, has_all_groups))
+    }
+
+    async fn collect_offers(&self, group: u16) -> Result<Vec<(NodeAddress, Offer)>, CutError> {
+        let request = CutRequest::Offer {
+            purpose: self.purpose,
+        };
+        let (members, leader) = (self.node.members_of(group), self.node.leader_of(group));
+        let responses = join_all(
+            members
+                .iter()
+                .map(|(_, address)| self.call(address, &request)),
+        )
+        .await;
+        let mut offers = Vec::new();
+        for (member, response) in members.into_iter().zip(responses) {
+            match response {
+                Ok(text) => offers.extend(Offer::parse(&text).map(|offer| (member.1, offer))),
+                // A tool has already left such a group out.
+                Err(CallFailure::Refused(_))
+                    if leader == Some(member) && self.group_count.is_none() =>
+                {
+                    return Err(CutError::Unsupported);
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(offers)
+    }
+
+    /// A leader's backup is written by the other leaders. A follower makes one if its own folder lacks it, and so
+    /// prefers the members that are in the same position.
+    fn choose_recorder<'o>(
+        &self,
+        group: u16,
+        offers: &'o [(NodeAddress, Offer)],
+    ) -> Option<&'o NodeAddress> {
+        let (is_own_group, leads) = (
+            group == self.node.group().id(),
+            self.node.is_leader_with_quorum(),
+        );
+        offers
+            .iter()
+            .filter(|(address, offer)| {
+                offer.interest > Interest::None
+                    && (!is_own_group || *address == self.node.cluster.address)
+            })
+            .max_by_key(|(_, offer)| (leads && offer.is_leader, offer.interest, offer.is_leader))
+            .map(|(address, _)| address)
+    }
+}
