@@ -350,6 +350,12 @@ impl Catalog {
         self.settings.is_cluster_scope && Feature::ClusterScope.is_in(self.version)
     }
 
+    /// The `ordered-pipelines` setting.
+    #[inline]
+    pub fn orders_pipelines(&self) -> bool {
+        self.settings.orders_pipelines
+    }
+
     pub fn move_limits(&self) -> MoveLimits {
         self.settings.moves
     }

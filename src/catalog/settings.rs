@@ -19,6 +19,7 @@ pub(super) struct Settings {
     pub redelivers_pops: bool,
     pub moves: MoveLimits,
     pub is_cluster_scope: bool,
+    pub orders_pipelines: bool,
 }
 
 /// The settings `slot-move-rate` and `slot-move-pause-max`.
@@ -173,6 +174,21 @@ const SETTINGS: &[Setting] = &[
         format: |settings| settings.min_durability.0.to_string(),
     },
     Setting {
+        name: "ordered-pipelines",
+        parse: |settings, text| {
+            settings.orders_pipelines = text == "yes";
+            matches!(text, "yes" | "no")
+        },
+        format: |settings| {
+            if settings.orders_pipelines {
+                "yes"
+            } else {
+                "no"
+            }
+            .into()
+        },
+    },
+    Setting {
         name: "pop-redelivery",
         parse: |settings, text| {
             settings.redelivers_pops = text == "yes";
@@ -253,9 +269,13 @@ const SETTINGS_SINCE_V3: &[&str] = &[
     "slot-move-rate",
 ];
 
+/// Settings added in cluster version 4.
+const SETTINGS_SINCE_V4: &[&str] = &["ordered-pipelines"];
+
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {
     match name {
+        _ if SETTINGS_SINCE_V4.contains(&name) => version::FOURTH,
         _ if SETTINGS_SINCE_V3.contains(&name) => version::THIRD,
         _ if SETTINGS_SINCE_V2.contains(&name) => version::SECOND,
         _ => version::FIRST,

@@ -5,7 +5,7 @@
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
-use crate::base::slot::Placement;
+use crate::base::slot::{Placement, slot_of};
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::cross_group::key_slots;
 use crate::command::wait_parts::can_run_as_parts;
@@ -17,9 +17,10 @@ use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
+use crate::shard::connection_order::WriteOrder;
 use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
-use super::scope::has_cluster_scope;
+use super::scope::{answers_for_other_groups, has_cluster_scope};
 
 impl Engine {
     /// Routes a keyspace command by its placement: the slot or Raft group in which it must run.
@@ -31,7 +32,14 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { spec, args, .. } = request;
-        let target = placement_in_scope(spec, args, has_cluster_scope(&self.catalog, client));
+        let mut target = placement_in_scope(spec, args, has_cluster_scope(&self.catalog, client));
+        if self.orders_writes(client) {
+            match order_in_pipeline(client, (spec, args), target) {
+                WriteOrder::Direct => {}
+                WriteOrder::Chained => target = Placement::SeveralSlots,
+                WriteOrder::Wait => return Flow::Retry,
+            }
+        }
         if self.could_overtake(client, target) {
             return Flow::Retry;
         }
@@ -68,6 +76,12 @@ impl Engine {
     pub(super) fn runs_in_local_group(&self, target: Placement) -> bool {
         let served = self.outbox.routing.slots.as_ref();
         served.is_none_or(|served| target != Placement::FirstGroup && served.can_run(target))
+    }
+
+    /// Whether a connection's writes must become visible in order, although their slots may lie in several groups.
+    #[inline]
+    pub(super) fn orders_writes(&self, client: &Client) -> bool {
+        self.catalog.orders_pipelines() && answers_for_other_groups(&self.catalog, client)
     }
 
     /// Whether a command for `target` must wait for its connection's commands in flight.
@@ -204,9 +218,8 @@ impl Engine {
             }
             // Store no slot in a script's command header: the shards that the script needs are determined when it is
             // applied.
-            let slot = target
-                .slot()
-                .filter(|_| spec.is_single_key() && spec.group != Group::Scripting);
+            let slot = (spec.is_single_key() && spec.group != Group::Scripting)
+                .then(|| target.slot().unwrap_or_else(|| slot_of(args.get(1))));
             let header = (
                 spec.id,
                 slot.unwrap_or(mutation::NO_SINGLE_SLOT),
@@ -300,6 +313,26 @@ impl Engine {
                 returned_by_group: None,
             });
         });
+    }
+}
+
+/// Under `ordered-pipelines`, decides how a command keeps its place. A read joins the writes before it rather than wait
+/// for them.
+fn order_in_pipeline(
+    client: &mut Client,
+    (spec, args): (&Spec, Args<'_>),
+    target: Placement,
+) -> WriteOrder {
+    // In a transaction, a command would not block, and a pop could not be undone.
+    let can_chain =
+        matches!(target, Placement::Slot(_)) && !spec.blocks(args) && !spec.flags.has(Flags::POP);
+    let in_flight = client.in_flight();
+    if spec.writes() {
+        return client.order.order_write(target, can_chain, in_flight);
+    }
+    match client.order.is_chaining(in_flight) && can_chain && spec.is_single_key() {
+        true => WriteOrder::Chained,
+        false => WriteOrder::Direct,
     }
 }
 

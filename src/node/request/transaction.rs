@@ -33,6 +33,7 @@ use crate::net::resp::{
 use crate::node::core::engine::Engine;
 use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
 use crate::shard::ForwardedCommand;
+use crate::shard::connection_order::WriteOrder;
 
 use super::dispatch::runs_on_eventually_consistent_db;
 use super::handlers::{SessionHandlers, session_handler};
@@ -331,7 +332,12 @@ impl Engine {
         target: Placement,
         durability: Option<Durability>,
     ) -> bool {
-        if client.has_remote_request_in_flight() || self.could_overtake(client, target) {
+        let in_flight = client.in_flight();
+        if client.has_remote_request_in_flight()
+            || self.orders_writes(client)
+                && client.order.order_write(target, false, in_flight) == WriteOrder::Wait
+            || self.could_overtake(client, target)
+        {
             return true;
         }
         match self.runs_in_local_group(target) {

@@ -1,12 +1,12 @@
-//! Runs each connection's requests over several slots in order. Consecutive commands of one kind run as one transaction,
-//! so that a pipeline shares its commits.
+//! Runs each connection's requests over several slots in order, and those that `ordered-pipelines` chains to them.
+//! Consecutive commands run as one transaction, so that a pipeline shares its commits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use crate::base::limits::{MERGED_ARGUMENTS_MAX, MERGED_BYTES_MAX};
-use crate::command::mutation::{self, MutationHeader};
-use crate::command::{EXEC_ID, MultiShardKind, by_id};
+use crate::command::mutation::{self, MutationHeader, Trailer};
+use crate::command::{EXEC_ID, by_id, may_run_scripts};
 use crate::net::resp::reply_len;
 use crate::node::groups::ForwardedCommandReply;
 use crate::rt;
@@ -30,26 +30,31 @@ fn header_of(request: &ForwardedCommand) -> MutationHeader {
     mutation::parse_header(&request.command).expect("an encoded command")
 }
 
+/// Whether a request means the same inside a transaction.
+fn can_merge(request: &ForwardedCommand) -> bool {
+    let header = header_of(request);
+    by_id(header.id).is_some_and(|spec| spec.id != EXEC_ID && spec.name != "msetnx")
+        && mutation::trailer(&request.command, header, Trailer::SubscriberCounts).is_none()
+}
+
 impl Pipeline {
     /// Takes the first request and those that can run with it, and says whether they are overdue.
     fn take_run(&mut self) -> Option<(Vec<ForwardedCommand>, bool)> {
         let kind = |one: &ForwardedCommand| {
-            let header = header_of(one);
             (
-                header.id,
-                header.is_no_touch(),
+                header_of(one).is_no_touch(),
                 one.durability,
                 one.caller.protocol,
             )
         };
-        let (first, mut arguments, mut bytes) = (kind(self.requests.front()?), 0, 0);
-        let can_merge =
-            by_id(first.0).is_some_and(|spec| MultiShardKind::for_command(spec.name).is_some());
+        let (first, mut arguments, mut bytes) = (self.requests.front()?, 0, 0);
         let fits = |one: &&ForwardedCommand| {
             arguments += header_of(one).argument_count as usize;
             bytes += one.command.len();
-            can_merge
-                && kind(one) == first
+            // Reads on their own need no locks.
+            can_merge(one)
+                && (one.caller.is_read || !first.caller.is_read)
+                && kind(one) == kind(first)
                 && arguments <= MERGED_ARGUMENTS_MAX
                 && bytes <= MERGED_BYTES_MAX
         };
@@ -74,6 +79,12 @@ fn merge(run: &[ForwardedCommand]) -> ForwardedCommand {
     );
     if header_of(&run[0]).is_no_touch() {
         mutation::set_no_touch(&mut command);
+    }
+    let mut scripts = run.iter().filter(|one| may_run_scripts(header_of(one).id));
+    if let Some(renames) =
+        scripts.find_map(|one| mutation::trailer(&one.command, header_of(one), Trailer::Renames))
+    {
+        mutation::add_trailer(&mut command, 0, Trailer::Renames, renames);
     }
     ForwardedCommand { command, ..run[0] }
 }
