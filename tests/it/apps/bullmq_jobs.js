@@ -11,12 +11,14 @@ const connections = process.argv.slice(2).map((server) => {
 });
 
 const PATIENCE_MS = 60_000;
+// On a partitioned cluster: the hash tag that begins all keys.
+const prefix = process.env.HASH_TAG ?? 'bull';
 const opened = [];
 
 // Everything that is made here is closed at the end.
 function open(Kind, ...options) {
   const last = typeof options.at(-1) === 'object' ? options.pop() : {};
-  const made = new Kind(...options, { connection: connections[0], ...last });
+  const made = new Kind(...options, { connection: connections[0], prefix, ...last });
   opened.push(made);
   return made;
 }

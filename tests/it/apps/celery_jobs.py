@@ -7,7 +7,7 @@ from celery import Celery, chain, chord, group
 from celery.exceptions import TaskRevokedError
 
 from survival import expect_survival, note
-from workers import PATIENCE_S, SERVERS, eventually, workers
+from workers import HASH_TAG, PATIENCE_S, SERVERS, eventually, workers
 
 URLS = [f"redis://{server}/0" for server in SERVERS]
 
@@ -21,6 +21,9 @@ app.conf.broker_transport_options = {
     # A worker that loses its node while it holds this lock blocks all redelivery until it expires.
     "unacked_mutex_expire": 3,
 }
+if HASH_TAG:
+    app.conf.broker_transport_options["global_keyprefix"] = HASH_TAG
+    app.conf.result_backend_transport_options = {"global_keyprefix": HASH_TAG}
 
 
 @app.task

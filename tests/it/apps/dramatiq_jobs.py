@@ -13,14 +13,14 @@ from dramatiq.results import ResultFailure, Results
 from dramatiq.results.backends import RedisBackend as Outcomes
 
 from survival import expect_survival, note as note_number, submit_again
-from workers import PATIENCE_S, SERVERS, eventually, workers
+from workers import HASH_TAG, PATIENCE_S, SERVERS, eventually, workers
 
 URL = f"redis://{SERVERS[0]}"
 PATIENCE_MS = PATIENCE_S * 1000
 
 limits = RateLimits(url=URL)
 # Each command looks for workers that died, and gives their messages to others.
-broker = RedisBroker(url=URL, heartbeat_timeout=3000, maintenance_chance=1_000_000)
+broker = RedisBroker(url=URL, namespace=HASH_TAG or "dramatiq", heartbeat_timeout=3000, maintenance_chance=1_000_000)
 broker.add_middleware(GroupCallbacks(limits))
 broker.add_middleware(Results(backend=Outcomes(url=URL)))
 dramatiq.set_broker(broker)

@@ -4,6 +4,7 @@
 //! - On one node, once with one shard (a core that holds keys) and once with three.
 //! - On three nodes, with a worker on each, while the leader is killed. If the application acknowledges jobs, every job
 //!   must complete. Otherwise, only jobs that were being popped during the crash may be lost.
+//! - On two Raft groups, with the hash tag that `docs/partitioning.md` gives for a job queue.
 //!
 //! `scripts/install` installs the applications into `.venv`, and into `node_modules` in this folder. To run a script
 //! against an empty Redis instead: `.venv/bin/python tests/it/apps/celery_jobs.py HOST:PORT`.
@@ -12,8 +13,8 @@ mod outage;
 
 use std::path::{Path, PathBuf};
 
-use crate::clients::{python, run_program, timed_command};
-use crate::groups::moves::move_slots;
+use crate::clients::{python, repository_root, run_program, timed_command};
+use crate::groups::moves::{move_slots, two_groups};
 use crate::groups::{add_learners, await_groups, await_reply};
 use crate::kit::{ChildProgram, Cluster, Server, TcpProxy};
 
@@ -191,6 +192,53 @@ fn all_applications_work_through_a_follower() {
     for script in ["bullmq_jobs.js", "two_clients.js"] {
         check_through_follower(&nodejs(), script);
     }
+}
+
+/// Runs a job queue's script on two groups, through the one that does not have its keys. `variable` passes it the hash
+/// tag from the manual's row for `library`.
+fn check_partitioned(interpreter: &Path, script: &str, library: &str, variable: &str) {
+    let manual = std::fs::read_to_string(repository_root().join("docs/partitioning.md")).unwrap();
+    let mut rows = manual.lines();
+    let row = rows
+        .find(|line| line.starts_with(&format!("| {library} ")))
+        .unwrap();
+    let tag = &row[row.find('{').unwrap()..=row.find('}').unwrap()];
+    let mut cluster = Cluster::on_loopback(2, &["--keyspace-scope", "cluster"]);
+    let [first, second] = two_groups(&mut cluster);
+    let slot = cluster
+        .connect(first)
+        .run(&format!("CLUSTER KEYSLOT {tag}"));
+    let node = if slot.int() < 8192 { second } else { first };
+    let mut command = timed_command(interpreter);
+    command
+        .arg(script_path(script))
+        .arg(cluster.address(node))
+        .env(variable, tag);
+    cluster.set_namespace(node, &mut command);
+    let output = ChildProgram::start(command).read_line();
+    assert!(output.contains("all well"), "{output}");
+    let errors = cluster.connect(node).run("INFO errorstats").text();
+    assert!(!errors.contains("CROSSSLOT"), "{errors}");
+}
+
+#[test]
+fn celery_works_on_two_groups_with_a_hash_tag() {
+    check_partitioned(&python(), "celery_jobs.py", "Celery", "HASH_TAG");
+}
+
+#[test]
+fn rq_works_on_two_groups_with_a_hash_tag() {
+    check_partitioned(&python(), "rq_jobs.py", "rq", "RQ_KEY_PREFIX");
+}
+
+#[test]
+fn bullmq_works_on_two_groups_with_a_hash_tag() {
+    check_partitioned(&nodejs(), "bullmq_jobs.js", "BullMQ", "HASH_TAG");
+}
+
+#[test]
+fn dramatiq_works_on_two_groups_with_a_hash_tag() {
+    check_partitioned(&python(), "dramatiq_jobs.py", "Dramatiq", "HASH_TAG");
 }
 
 #[test]

@@ -65,6 +65,8 @@ def burst():
     assert "as told" in failing.latest_result().exc_string
     assert failing.id in queue.failed_job_registry
     assert len(queue) == 0 and len(queue.finished_job_registry) == 7
+    queue.enqueue(add, 1, 1)
+    assert queue.empty() == 1
 
 
 def dependencies(queue, other):

@@ -15,6 +15,9 @@ HERE = Path(__file__).resolve().parent
 # all lead to one dataset.
 SERVERS = os.environ["SERVERS"].split(",") if "SERVERS" in os.environ else sys.argv[1:]
 
+# On a partitioned cluster: the hash tag that begins all keys of the application.
+HASH_TAG = os.environ.get("HASH_TAG")
+
 # Longest that anything is waited for: a debug build on two busy cores.
 PATIENCE_S = 60
 
