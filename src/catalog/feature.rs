@@ -84,6 +84,8 @@ pub enum Feature {
     LoggedCauses,
     /// The groups take the checkpoints of a backup at one instant.
     BackupCuts,
+    /// A call with commands names their clients.
+    ClientTables,
 }
 
 impl Feature {
@@ -128,7 +130,8 @@ impl Feature {
             | Feature::SyncNotices
             | Feature::PreparedScripts
             | Feature::LoggedCauses
-            | Feature::BackupCuts => FOURTH,
+            | Feature::BackupCuts
+            | Feature::ClientTables => FOURTH,
         }
     }
 

@@ -133,10 +133,13 @@ impl Condition {
         let is_set_to = |found: &[u8], wanted: &[u8]| !found.is_empty() && found == wanted;
         match self {
             Condition::Ids(ids) => ids.contains(&session.id),
-            Condition::Address(address) => session.address == *address,
+            Condition::Address(address) => session.peer_address() == address,
             Condition::LocalAddress(address) => session.local_address == *address,
             Condition::Ip(ip) => {
-                let host = session.address.rsplit_once(':').map(|(host, _)| host);
+                let host = session
+                    .peer_address()
+                    .rsplit_once(':')
+                    .map(|(host, _)| host);
                 host.is_some_and(|host| host.trim_matches(['[', ']']) == ip)
             }
             Condition::User(name) => session.login.name() == Some(name),

@@ -58,7 +58,7 @@ impl ClientView<'_> {
              rbp=0 obl=0 oll=0 omem={} tot-mem={} events={} cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={}\n",
             session.id,
-            escape::field(&session.address),
+            escape::field(session.peer_address()),
             escape::field(&session.local_address),
             self.descriptor,
             text(&session.name),

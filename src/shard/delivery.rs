@@ -216,6 +216,9 @@ pub const POP_TRACKER_CLIENT: u64 = 1 << 61;
 /// Set in the client ids of the parts of a command that a task sends to several Raft groups.
 pub const PART_CLIENT_BIT: u64 = 1 << 60;
 
+/// Set in the client ids of the commands that another node has sent in a call.
+pub const PROXIED_CLIENT_BIT: u64 = 1 << 59;
+
 /// Set in client ids that hold a [`WaiterId`] instead of a connection's id.
 const WAITER_BIT: u64 = 1 << 62;
 
@@ -273,6 +276,11 @@ impl Caller {
     #[inline]
     pub fn is_shadow(&self) -> bool {
         self.client & SHADOW_CLIENT_BITS == SHADOW_CLIENT_BITS && self.client != INTERNAL_CLIENT
+    }
+
+    /// Whether the command came in a call of another node. `seq` is then its position in that call.
+    pub fn is_proxied(&self) -> bool {
+        self.client & PROXIED_CLIENT_BIT != 0 && self.client != INTERNAL_CLIENT
     }
 
     /// The core that owns the client's connection.

@@ -69,8 +69,8 @@ pub use blocking::wait_deadline_ms;
 pub use connection_order::Handback;
 pub use delivery::{
     BatchOrigin, Caller, CallerPath, CommandId, DeliveredBatch, Delivery, INTERNAL_CLIENT, OnLock,
-    PART_CLIENT_BIT, POP_TRACKER_CLIENT, REMOTE_ORIGIN_CORE, ResumedWait, SHADOW_CLIENT_BITS,
-    WaiterId,
+    PART_CLIENT_BIT, POP_TRACKER_CLIENT, PROXIED_CLIENT_BIT, REMOTE_ORIGIN_CORE, ResumedWait,
+    SHADOW_CLIENT_BITS, WaiterId,
 };
 pub use digests::CATALOG_DB;
 pub use execute::Host;

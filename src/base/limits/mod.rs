@@ -143,6 +143,10 @@ pub const EXPIRY_MS_MAX: u64 = i64::MAX as u64;
 /// sentinels.
 pub const CORES_MAX: usize = 128;
 
+/// The low bits of a client id hold its index in its core's table of connections or of in-process calls. The bits above
+/// them hold its generation, which counts how often that index was reused.
+pub const CLIENT_INDEX_BITS: u32 = 24;
+
 /// The number of proposed but uncommitted entries that the Raft core normally allows. One more is allowed if the last
 /// entry is already written to the local log and its commit is not imminent (`node/order/group_commit.rs`). Commands
 /// that arrive during an fsync form the next entry, and a second concurrent log write would only spread them over more,

@@ -12,6 +12,10 @@ const _: () = assert!(PEER_FRAME_BYTES_MAX < u32::MAX as usize);
 /// single larger reply is sent by itself.
 pub const PEER_RESPONSE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
+/// For how many ended calls of other nodes a leader retains the clients' addresses. A shard logs a slow command right
+/// after its reply, and other shards may end calls in between.
+pub const ENDED_CALL_LABELS_MAX: usize = 64;
+
 const _: () = assert!(PEER_RESPONSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 
 /// Maximum size of a vote or heartbeat. They normally take a few dozen bytes.

@@ -69,7 +69,7 @@ impl<'a> HelloArgs<'a> {
     /// Applies the name and the protocol to an authenticated session, and returns the reply.
     pub fn apply(&self, session: &mut Session, node: NodeIdentity) -> Reply<'static> {
         if let Some(name) = self.name {
-            session.name = name.to_vec();
+            session.rename(name);
         }
         session.protocol = self.protocol;
         let text = |text: &'static str| Reply::bulk(text.as_bytes());

@@ -33,7 +33,10 @@ pub struct Session {
     /// The client library's name and version, set by `CLIENT SETINFO`.
     pub library_name: Vec<u8>,
     pub library_version: Vec<u8>,
+    /// As `host:port`; empty for the embedding application. See [`Session::peer_address`].
     pub address: String,
+    /// The other cores know the address and the current name.
+    pub is_label_published: bool,
     pub local_address: String,
     pub is_unix_socket: bool,
     pub link: Link,
@@ -112,6 +115,9 @@ pub const TOOL_CLIENT_NAME: &str = "quorate-tool";
 /// The client name of the web console's key list. It says which slots it covers, so it does not count against
 /// `RAFT SPLIT` either.
 pub const CONSOLE_CLIENT_NAME: &str = "quorate-console";
+
+/// The address of a client that is unknown or internal, as Redis spells it.
+pub const UNKNOWN_ADDRESS: &str = "?:0";
 
 /// The mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -200,7 +206,7 @@ impl Session {
         self.login.reset();
         self.protocol = Protocol::Resp2;
         self.db = 0;
-        self.name.clear();
+        self.rename(b"");
         self.reply_mode = ReplyMode::On;
         (self.is_no_evict, self.is_no_touch) = (false, false);
         self.transaction = None;
@@ -212,6 +218,19 @@ impl Session {
         self.tracking = Tracking::default();
         self.replconf = ReplconfOptions::default();
         self.maintenance = None;
+    }
+
+    /// Sets the name, which must be valid.
+    pub fn rename(&mut self, name: &[u8]) {
+        (self.name, self.is_label_published) = (name.to_vec(), false);
+    }
+
+    /// The address that replies and logs show. Client libraries parse it, so it always ends with a port.
+    pub fn peer_address(&self) -> &str {
+        match self.address.is_empty() {
+            true => "embedded:0",
+            false => &self.address,
+        }
     }
 
     /// Whether the next request can take the fast path: the role is normal and no `CLIENT CACHING` is pending.

@@ -55,7 +55,9 @@ use crate::node::order::forwarded::{
     AcceptedCalls, CallSequence, ForwardResponder, ForwardedBatch,
 };
 use crate::node::order::proxy::ProxyCall;
-use crate::node::order::remote::{Outcome, RemoteReplies, STATUS_REFUSED, STATUS_UNKNOWN};
+use crate::node::order::remote::{
+    Outcome, RemoteReplies, RemoteRequest, STATUS_REFUSED, STATUS_UNKNOWN,
+};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::script_watch::{KillOutcome, ScriptWatch};
 use crate::raft::response::{ERROR, OK, unsupported};
@@ -63,6 +65,7 @@ use crate::raft::response::{ERROR, OK, unsupported};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
 use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, net};
+use crate::shard::Caller;
 
 use super::access_reports::AccessReports;
 use super::acks::AckWaiters;
@@ -248,7 +251,11 @@ impl Rpc {
             let encode = |out: &mut Vec<u8>| {
                 out.put_u8(PeerCall::RunOnLeaderWithId as u8);
                 id.encode(out);
-                self.sequencer.proxy().request(call.call_id).encode(out);
+                self.encode_request(
+                    &self.sequencer.proxy().request(call.call_id),
+                    |own| *own,
+                    out,
+                );
             };
             let is_unsupported = Cell::new(false);
             let decode = |status, rest: Bytes| {
@@ -275,6 +282,19 @@ impl Rpc {
             self.sequencer.proxy().request(call.call_id).encode(out);
         };
         self.call_leader(call.leader, encode, Outcome::decode).await
+    }
+
+    /// Appends `request`, with its client table if every node can read one. See [`RemoteRequest::encode_with_clients`].
+    pub fn encode_request(
+        &self,
+        request: &RemoteRequest<'_>,
+        client_of: impl Fn(&Caller) -> Caller,
+        out: &mut Vec<u8>,
+    ) {
+        match Feature::ClientTables.is_in(self.transport.cluster_version()) {
+            true => request.encode_with_clients(&self.sequencer.client_labels(), client_of, out),
+            false => request.encode(out),
+        }
     }
 
     /// Whether all members of this node's group can read a call id in the log.

@@ -14,6 +14,8 @@ use crate::base::metrics::{
 use crate::command::session::Session;
 use crate::command::{EXEC_ID, Flags, Group, Spec, custom, mutation, secret};
 use crate::net::resp::{Args, CommandCost, Error, request_bytes, request_bytes_bound};
+use crate::node::order::client_labels::ClientLabel;
+use crate::shard::Caller;
 
 use super::hot_keys::{HotKeys, HotKeysChange, HotKeysReport, Load, Timestamp};
 use super::message::Message;
@@ -22,10 +24,12 @@ use super::outbox::Outboxes;
 /// Who sent a command.
 #[derive(Clone, Copy)]
 pub enum Sender<'s> {
-    /// A client of this core, if it is still connected.
-    Local(Option<&'s Session>),
-    /// The client with this id on that core, which knows its address and keeps its log entries in order.
-    Core(usize, u64),
+    /// A client of this core.
+    Local(&'s Session),
+    /// Any client whose command this node answers. The caller's core adds the entries, and so keeps them in order.
+    Caller(Caller),
+    /// The client of a script or transaction in an eventual database. This core adds the entries.
+    Nested(Caller),
     /// A client of another node, whose command logs have the entry.
     OtherNode,
 }
@@ -122,16 +126,7 @@ impl CostObservers {
     }
 
     /// Adds an entry to this core's part of its log.
-    pub fn push_entry(
-        &self,
-        metrics: &mut CoreMetrics,
-        mut entry: CommandLogEntry,
-        session: Option<&Session>,
-    ) {
-        if let Some(session) = session {
-            (entry.client_address, entry.client_name) =
-                (session.address.clone(), session.name.clone());
-        }
+    pub fn push_entry(&self, metrics: &mut CoreMetrics, mut entry: CommandLogEntry) {
         let kind = entry.kind;
         entry.id = self.next_ids[kind as usize].fetch_add(1, Ordering::Relaxed);
         metrics.command_logs[kind as usize].push(entry, self.log_len_max(kind));
@@ -194,6 +189,16 @@ impl Outboxes {
                 0 => &typed,
                 _ => secret::redacted_arg(name, args, index),
             };
+            let label = match sender {
+                Sender::Local(session) => ClientLabel {
+                    address: session.peer_address().into(),
+                    name: session.name.clone(),
+                },
+                Sender::Caller(caller) | Sender::Nested(caller) => {
+                    self.client_labels.label_of(&caller)
+                }
+                Sender::OtherNode => return,
+            };
             let entry = CommandLogEntry {
                 kind,
                 id: 0,
@@ -204,15 +209,14 @@ impl Outboxes {
                     self.costs.entry_limits,
                     word,
                 ),
-                client_address: String::new(),
-                client_name: Vec::new(),
+                client_address: label.address,
+                client_name: label.name,
             };
             match sender {
-                Sender::Core(core, client) if core < self.layout.cores => {
-                    self.send(core, Message::CommandLog(client, entry.into()));
+                Sender::Caller(caller) if caller.origin() < self.layout.cores => {
+                    self.send(caller.origin(), Message::CommandLog(entry.into()));
                 }
-                Sender::Local(session) => self.costs.push_entry(metrics, entry, session),
-                _ => self.costs.push_entry(metrics, entry, None),
+                _ => self.costs.push_entry(metrics, entry),
             }
         }
     }

@@ -30,7 +30,7 @@ use crate::node::cluster::view::ClusterView;
 use crate::node::cluster::witness_users::{self, SharedClusterUsers};
 use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::node::order::submission::Submission;
+use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole};
 use crate::raft::SharedLease;
@@ -224,6 +224,8 @@ impl DefaultGuarantees {
 
 fn attach_shared_state(raft: &RaftCore, shared: &SharedState, config: &Config) {
     raft.sequencer.set_memory_usage(shared.memory.clone());
+    raft.sequencer
+        .set_client_labels(shared.client_labels.clone());
     raft.group.share_read_lease(shared.read_lease.clone());
     if let Some(feed) = &shared.change_feed {
         raft.state_machine
@@ -504,7 +506,7 @@ impl Engine {
                 scatter_gather: &mut self.scatter_gather,
                 memory: &self.memory,
                 shard: self.shard.as_ref(),
-                client: None,
+                caller: internal_caller(self.core),
             },
             catalog: &self.catalog,
             config: &self.config,

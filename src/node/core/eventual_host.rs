@@ -26,8 +26,8 @@ pub(in crate::node) struct EventualHost<'h> {
     pub scatter_gather: &'h mut ScatterGather,
     pub memory: &'h MemoryUsage,
     pub shard: Option<&'h Shard>,
-    /// The client whose command is being executed.
-    pub client: Option<ClientRef>,
+    /// The sender of the command that is being executed.
+    pub caller: Caller,
 }
 
 impl Listener for EventualHost<'_> {
@@ -46,8 +46,13 @@ impl Listener for EventualHost<'_> {
     }
 
     fn on_changes(&mut self, _: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
-        self.outbox
-            .notify_changes(self.metrics, self.client, spec, args, &changes);
+        self.outbox.notify_changes(
+            self.metrics,
+            ClientRef::from_caller(&self.caller),
+            spec,
+            args,
+            &changes,
+        );
     }
 
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
@@ -62,7 +67,7 @@ impl Listener for EventualHost<'_> {
                 .record_call(spec.id, timing, matches!(reply, Reply::Error(_))),
             reply_bytes: reply.encoded_bytes(),
         };
-        self.record_cost_if_notable(spec, args, cost, Sender::Local(None));
+        self.record_cost_if_notable(spec, args, cost, Sender::Nested(self.caller));
     }
 }
 
@@ -91,7 +96,7 @@ impl Outbox<eventual::Message> for EventualHost<'_> {
 impl Host for EventualHost<'_> {
     #[inline]
     fn set_caller(&mut self, caller: &Caller) {
-        self.client = ClientRef::from_caller(caller);
+        self.caller = *caller;
     }
 
     fn notify_changes(&mut self, changes: &[Change]) {
@@ -121,12 +126,7 @@ impl Host for EventualHost<'_> {
 
     #[inline]
     fn record_cost(&mut self, request: Request<'_>, cost: CommandCost, session: &Session) {
-        self.record_cost_if_notable(
-            request.spec,
-            request.args,
-            cost,
-            Sender::Local(Some(session)),
-        );
+        self.record_cost_if_notable(request.spec, request.args, cost, Sender::Local(session));
     }
 
     fn record_remote_cost(
@@ -136,12 +136,7 @@ impl Host for EventualHost<'_> {
         cost: CommandCost,
         caller: &Caller,
     ) {
-        self.record_cost_if_notable(
-            spec,
-            args,
-            cost,
-            Sender::Core(caller.origin(), caller.client),
-        );
+        self.record_cost_if_notable(spec, args, cost, Sender::Caller(*caller));
     }
 
     fn scatter(

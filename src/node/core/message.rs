@@ -80,7 +80,7 @@ pub enum Message {
     Request(u64, Box<CoreRequest>),
     Response(u64, Box<CoreResponse>),
     /// A slow log entry for one of the receiver's connections.
-    CommandLog(u64, Box<CommandLogEntry>),
+    CommandLog(Box<CommandLogEntry>),
     /// Lines for the receiver's `MONITOR` clients.
     MonitorLines(Vec<u8>),
     /// A message between two shards, such as a step of a multi-shard command.

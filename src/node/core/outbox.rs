@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::layout::Layout;
 use crate::base::metrics::{AclLog, AclLogEntry, CoreMetrics, Counters, Timing};
 use crate::base::sync::Mutex;
+use crate::base::{clock, escape};
 use crate::catalog::Catalog;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
 use crate::command::wait_parts::ReadyKey;
@@ -26,6 +26,7 @@ use crate::features::tracking::{self, ClientRef, Tracking};
 use crate::net::resp::{Args, CommandCost, Error, Reply, encode_bulk, request_bytes_bound};
 use crate::node::cluster::digests::{DigestSample, Listing};
 use crate::node::groups::events::EventKind;
+use crate::node::order::client_labels::ClientLabels;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
@@ -60,6 +61,7 @@ pub(in crate::node) struct Outboxes {
     pub costs: CostObservers,
     acl_log_len_max: usize,
     pub acl_log: Arc<Mutex<AclLog>>,
+    pub client_labels: ClientLabels,
     pub pubsub: PubSub,
     pub monitors: Monitors,
     pub tracking: Tracking,
@@ -99,6 +101,7 @@ impl Outboxes {
             costs: CostObservers::new(shared.next_command_log_ids),
             acl_log_len_max: 0,
             acl_log: shared.acl_log,
+            client_labels: shared.client_labels,
             pubsub: PubSub::new(
                 core,
                 layout,
@@ -183,6 +186,17 @@ impl Outboxes {
         };
         metrics.count_denial(denial.reason);
         self.acl_log.lock().push(refusal, self.acl_log_len_max);
+    }
+
+    /// What this core knows of the `CLIENT LIST` line of a client that is not connected to it.
+    fn remote_client_line(&self, caller: &Caller) -> String {
+        let label = self.client_labels.label_of(caller);
+        let name = String::from_utf8_lossy(&label.name);
+        format!(
+            "addr={} name={}",
+            escape::field(&label.address),
+            escape::field(&name)
+        )
     }
 
     /// Whether `MONITOR`, the slow log or `HOTKEYS` needs every command that a script calls.
@@ -418,7 +432,7 @@ impl<C: Clients> Host for ShardHost<'_, C> {
             context: "lua",
             object: denied.object(spec, args),
             user: user.name(),
-            client: client.unwrap_or_default(),
+            client: client.unwrap_or_else(|| self.outbox.remote_client_line(caller)),
         };
         self.outbox.record_denial(self.metrics, denial);
         self.metrics.commands.record_rejected(spec.id);
@@ -683,14 +697,11 @@ impl<C: Clients> ShardHost<'_, C> {
     ) {
         let sender = match caller.filter(|caller| !caller.is_shadow()) {
             None => Sender::OtherNode,
-            Some(caller) if caller.origin() != self.outbox.core => {
-                Sender::Core(caller.origin(), caller.client)
-            }
-            Some(caller) => Sender::Local(
-                self.clients
-                    .client(caller.client)
-                    .map(|client| &client.session),
-            ),
+            Some(caller) if caller.origin() != self.outbox.core => Sender::Caller(*caller),
+            Some(caller) => match self.clients.client(caller.client) {
+                Some(client) => Sender::Local(&client.session),
+                None => Sender::Caller(*caller),
+            },
         };
         self.outbox
             .record_cost(self.metrics, (spec, args), cost, sender);

@@ -12,6 +12,7 @@ use crate::net::tls::Credentials;
 use crate::node::cluster::witness_users::SharedClusterUsers;
 use crate::node::groups::events::SharedEventFilter;
 use crate::node::groups::usage::PartitioningStats;
+use crate::node::order::client_labels::ClientLabels;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::script_watch::ScriptWatch;
 use crate::psync::HasReplicas;
@@ -46,6 +47,7 @@ pub struct SharedState {
     /// The id of the next entry of each command log.
     pub next_command_log_ids: Arc<[AtomicU64; CommandLogKind::ALL.len()]>,
     pub acl_log: Arc<Mutex<AclLog>>,
+    pub client_labels: ClientLabels,
     pub scripts: ScriptWatch,
     /// A Sentinel has named this node as the master.
     pub has_sentinel_clients: Arc<AtomicBool>,
@@ -65,6 +67,7 @@ impl SharedState {
             cluster_users: Arc::default(),
             next_command_log_ids: Arc::default(),
             acl_log: Arc::default(),
+            client_labels: ClientLabels::new(cores),
             scripts: ScriptWatch::default(),
             has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),

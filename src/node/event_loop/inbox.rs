@@ -399,11 +399,7 @@ impl Engine {
                     .pubsub
                     .receive(from, message, clients, &mut self.outbox.mailbox)
             }
-            Message::CommandLog(id, entry) => {
-                let session = clients.client(id).map(|client| &client.session);
-                let costs = &self.outbox.costs;
-                costs.push_entry(&mut self.metrics, *entry, session);
-            }
+            Message::CommandLog(entry) => self.outbox.costs.push_entry(&mut self.metrics, *entry),
             Message::MonitorLines(lines) => self.outbox.push_monitor_lines(&lines),
             Message::Tracking(update) => {
                 if let Some(response) = self.outbox.tracking.receive(*update, clients) {

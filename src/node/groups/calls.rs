@@ -66,23 +66,24 @@ impl Forwarding {
     }
 
     /// Queues `command` at once for the group that serves `slot`: as a write if it has a `durability`, else as a read.
+    /// It has the protocol of `client`, whom the command logs name.
     /// For `is_overdue`, see [`Forwarder::push`].
     pub fn forward_part(
         self: &Rc<Self>,
         slot: u16,
         command: Vec<u8>,
         durability: Option<Durability>,
-        protocol: Protocol,
+        client: Caller,
         is_overdue: bool,
     ) -> impl Future<Output = ForwardedCommandReply> + use<> {
-        let (client, reply) = self.pending_parts.register();
+        let (id, reply) = self.pending_parts.register(client);
         let caller = Caller {
-            client,
+            client: id,
             seq: 0,
             core: 0,
             is_read: durability.is_none(),
             path: CallerPath::Ordered,
-            protocol,
+            protocol: client.protocol,
         };
         let part = ForwardedCommand {
             caller,
@@ -231,7 +232,11 @@ impl Forwarding {
             id.inspect(|id| id.encode(out));
             out.put_u16_le(call.group);
             out.put_u8(call.changes_shared_catalog.into());
-            self.forwarder.borrow().request(call.id).encode(out);
+            let client_of = |caller: &Caller| self.pending_parts.client_of(caller);
+            let forwarder = self.forwarder.borrow();
+            self.node
+                .rpc()
+                .encode_request(&forwarder.request(call.id), client_of, out);
         })
     }
 

@@ -5,23 +5,32 @@ use std::collections::BTreeMap;
 
 use futures::channel::oneshot;
 
-use crate::shard::PART_CLIENT_BIT;
+use crate::shard::{Caller, PART_CLIENT_BIT};
 
 use super::ForwardedCommandReply;
 
 /// The parts that await their replies, by client id. Each has its own id, so the forwarder holds none back for another.
 #[derive(Default)]
 pub(super) struct PendingParts {
-    senders: RefCell<BTreeMap<u64, oneshot::Sender<ForwardedCommandReply>>>,
+    /// Each with the client of the whole command.
+    senders: RefCell<BTreeMap<u64, (oneshot::Sender<ForwardedCommandReply>, Caller)>>,
     count: Cell<u64>,
 }
 
 impl PendingParts {
-    pub fn register(&self) -> (u64, oneshot::Receiver<ForwardedCommandReply>) {
+    pub fn register(&self, whole: Caller) -> (u64, oneshot::Receiver<ForwardedCommandReply>) {
         let client = PART_CLIENT_BIT | self.count.replace(self.count.get() + 1);
         let (sender, reply) = oneshot::channel();
-        self.senders.borrow_mut().insert(client, sender);
+        self.senders.borrow_mut().insert(client, (sender, whole));
         (client, reply)
+    }
+
+    /// The client of the whole command if `caller` is that of a part, otherwise `caller`.
+    pub fn client_of(&self, caller: &Caller) -> Caller {
+        let senders = self.senders.borrow();
+        senders
+            .get(&caller.client)
+            .map_or(*caller, |(_, whole)| *whole)
     }
 
     /// Removes the replies to parts from `replies`, and passes them to their tasks.
@@ -33,7 +42,7 @@ impl PendingParts {
         for reply in std::mem::take(replies) {
             match senders.remove(&reply.caller.client) {
                 // Ignore the error: the task may have ended.
-                Some(sender) => drop(sender.send(reply)),
+                Some((sender, _)) => drop(sender.send(reply)),
                 None => replies.push(reply),
             }
         }

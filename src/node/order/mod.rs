@@ -15,6 +15,7 @@
 mod batching;
 pub mod call_id;
 mod call_timing;
+pub mod client_labels;
 pub mod entry;
 mod eviction;
 pub mod forward;

@@ -7,7 +7,7 @@
 //! If the call has an id, its batch starts with a marker (`call_id`). Every other replica then *shadows* the call: it
 //! collects the replies in the same way, and keeps them in case the leader's response is lost (`outcomes`).
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,22 +21,26 @@ use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::base::payload::Payload;
 use crate::command::{by_id, durability_floor, mutation};
 use crate::net::resp::{Protocol, encode_unavailable};
-use crate::shard::{BatchOrigin, Caller, CallerPath, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS};
+use crate::shard::{
+    BatchOrigin, Caller, CallerPath, PROXIED_CLIENT_BIT, REMOTE_ORIGIN_CORE, SHADOW_CLIENT_BITS,
+};
 use crate::storage::log::Position;
 
 use super::call_id::{CallId, CallMarker};
+use super::client_labels::ClientLabels;
 use super::entry::RESERVED_HEADER_BYTES;
 use super::outcomes::{CallOutcome, CallOutcomes};
 use super::proxy::ProxyReplies;
 use super::remote::{
     COMMAND_FLAG_LOGGED_READ, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS,
-    REQUEST_FLAG_FSYNC, REQUEST_FLAG_TAG_ERRORS, durability_flags, encode_reply,
+    REQUEST_FLAG_CLIENT_TABLE, REQUEST_FLAG_FSYNC, REQUEST_FLAG_TAG_ERRORS, durability_flags,
+    encode_reply,
 };
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
-/// The commands of a proxied call use its key in [`ProxiedClients`], with this bit set, as their client id. The client
-/// ids of real connections never have this bit.
+/// The commands of a proxied call use its key in [`ProxiedClients`], with this bit set, as their client id. The ids
+/// of in-process calls have this bit too, so every key has [`PROXIED_CLIENT_BIT`].
 const PROXIED_CLIENT_ID_BIT: u64 = 1 << 63;
 
 /// Collects the replies to proxied requests.
@@ -46,6 +50,7 @@ pub struct ProxiedClients {
     /// Keys are never reused, because a reply may arrive late.
     next_key: Cell<u64>,
     outcomes: RefCell<CallOutcomes>,
+    labels: RefCell<ClientLabels>,
     /// The cluster's `min-durability`. The sending node has already enforced it, but may have used an outdated value if
     /// it cannot apply its log.
     min_durability: Cell<Option<Durability>>,
@@ -99,7 +104,7 @@ impl ProxiedClients {
     }
 
     fn allocate_key(&self) -> u64 {
-        self.next_key.replace(self.next_key.get() + 1)
+        PROXIED_CLIENT_BIT | self.next_key.replace(self.next_key.get() + 1)
     }
 
     /// Ends the call with client id `client`, and answers its RPC. Dropping the sender reports an unknown outcome.
@@ -108,6 +113,9 @@ impl ProxiedClients {
         let Some(call) = self.calls.borrow_mut().remove(&key) else {
             return;
         };
+        if call.sender.is_some() {
+            self.labels.borrow().end_call(client);
+        }
         let response = match &outcome {
             CallOutcome::Replied(response) => Some(Some(response.clone())),
             CallOutcome::NotLogged => Some(None),
@@ -194,6 +202,14 @@ impl Sequencer {
         self.proxied_clients().min_durability.set(Some(level));
     }
 
+    pub fn set_client_labels(&self, labels: ClientLabels) {
+        self.proxied_clients().labels.replace(labels);
+    }
+
+    pub fn client_labels(&self) -> Ref<'_, ClientLabels> {
+        self.proxied_clients().labels.borrow()
+    }
+
     pub(super) fn min_durability(&self) -> Durability {
         self.proxied_clients()
             .min_durability
@@ -211,12 +227,9 @@ impl Sequencer {
     ) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let key = self.proxied_clients().allocate_key();
         let flags = *request.first()?;
-        let submission = decode_submission(
-            request,
-            id,
-            PROXIED_CLIENT_ID_BIT | key,
-            self.min_durability(),
-        )?;
+        let client = PROXIED_CLIENT_ID_BIT | key;
+        let (submission, table) = decode_submission(request, id, client, self.min_durability())?;
+        self.client_labels().start_call(client, table);
         let (sender, response) = oneshot::channel();
         self.proxied_clients()
             .start_call(key, &submission.local, flags, id, Some(sender));
@@ -352,14 +365,16 @@ fn caller(client: u64, seq: usize, flags: u8) -> Caller {
     }
 }
 
-/// Decodes a request into a batch for `client`. Returns `None` if it is malformed.
+/// Decodes a request into a batch for `client`, and its client table. Returns `None` if it is malformed.
 fn decode_submission(
     mut request: Bytes,
     id: Option<CallId>,
     client: u64,
     minimum: Durability,
-) -> Option<Submission> {
+) -> Option<(Submission, Box<[u8]>)> {
     let mut flags = request.read_u8()?;
+    let has_table = flags & REQUEST_FLAG_CLIENT_TABLE != 0;
+    flags &= !REQUEST_FLAG_CLIENT_TABLE;
     let count = request.read_u32()? as usize;
     if count == 0 || count > request.len() {
         return None;
@@ -384,7 +399,8 @@ fn decode_submission(
         }
         callers.push(caller(client, seq, *command));
     }
-    if !next.iter().all(|rest| rest.is_empty()) {
+    let [unread_writes, table] = next;
+    if !unread_writes.is_empty() || !has_table && !table.is_empty() {
         return None;
     }
     let mut batch = Submission {
@@ -393,7 +409,7 @@ fn decode_submission(
             needs_all_voters: flags & REQUEST_FLAG_ALL_VOTERS != 0,
             sync: flags & REQUEST_FLAG_FSYNC != 0,
             callers,
-            reads: reads.to_vec(),
+            reads: reads[..reads.len() - table.len()].to_vec(),
             ..BatchOrigin::default()
         },
         required_term: id.map(|id| id.term),
@@ -414,7 +430,7 @@ fn decode_submission(
         batch.commands.extend_from_slice(&writes);
     }
     batch.local.bytes = batch.bytes();
-    Some(batch)
+    Some((batch, table.into()))
 }
 
 #[cfg(test)]
@@ -438,8 +454,9 @@ mod tests {
                 (Vec::new(), RemoteRequest::with_durability(Durability::Low));
             mutation::write_slices(&mut command, id, mutation::NO_SINGLE_SLOT, 0, &[b"k"]);
             request.push(&command, id == get, Protocol::Resp2);
-            let batch = decode_submission(request.to_bytes(), None, PROXIED_CLIENT_ID_BIT, minimum)
-                .unwrap();
+            let (batch, _) =
+                decode_submission(request.to_bytes(), None, PROXIED_CLIENT_ID_BIT, minimum)
+                    .unwrap();
             assert_eq!(
                 (batch.local.sync, batch.local.needs_all_voters),
                 sync_and_all,

@@ -5,11 +5,12 @@
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
-//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter; 4: tag the errors |
+//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter; 4: tag the errors; 8: a client table follows |
 //! | 4 | the number of commands |
 //! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3; 4: log this read |
 //! | 4 | length of the encoded writes in bytes |
 //! | .. | the writes, then the reads, as encoded by `command::mutation` |
+//! | .. | from cluster version 4: the client table (see `client_labels`) |
 //!
 //! | bytes of a response | meaning |
 //! |---|---|
@@ -32,10 +33,15 @@ use crate::command::{RERUN, custom, mutation};
 use crate::net::resp::{Failure, Protocol, encode_unavailable, is_tagged};
 use crate::raft::CallError;
 use crate::raft::response::{ERROR, OK};
+use crate::shard::Caller;
+use crate::shard::connection_order::connection;
+
+use super::client_labels::ClientLabels;
 
 pub const REQUEST_FLAG_FSYNC: u8 = 1;
 pub const REQUEST_FLAG_ALL_VOTERS: u8 = 2;
 pub const REQUEST_FLAG_TAG_ERRORS: u8 = 4;
+pub const REQUEST_FLAG_CLIENT_TABLE: u8 = 8;
 
 /// The tag of an error that is its command's result.
 const TAG_RESULT: u8 = b'E';
@@ -94,6 +100,8 @@ pub struct RemoteRequest<'a> {
     flags: u8,
     /// Each command with its flags.
     commands: Vec<(u8, &'a [u8])>,
+    /// The client and the length of each run of commands from one connection.
+    client_runs: Vec<(Caller, u32)>,
     write_bytes: usize,
     read_bytes: usize,
 }
@@ -125,6 +133,20 @@ impl<'a> RemoteRequest<'a> {
         self.commands.push((flags, command));
     }
 
+    /// Adds a command as [`RemoteRequest::push`] does, and records its client.
+    pub fn push_from(&mut self, caller: &Caller, command: &'a [u8]) {
+        self.push(command, caller.is_read, caller.protocol);
+        match self.client_runs.last_mut() {
+            // The commands of a relayed call share a client id, but not their clients.
+            Some((last, count))
+                if connection(last) == connection(caller) && !caller.is_proxied() =>
+            {
+                *count += 1
+            }
+            _ => self.client_runs.push((*caller, 1)),
+        }
+    }
+
     /// Asks the leader to log the last command, a read, so that every replica can compute its reply.
     pub fn log_last_read(&mut self) {
         if let Some((flags, _)) = self.commands.last_mut() {
@@ -145,6 +167,21 @@ impl<'a> RemoteRequest<'a> {
                     out.extend_from_slice(command);
                 }
             }
+        }
+    }
+
+    /// Appends the request with its client table. `client_of` maps each command's caller to the one that `labels` knows.
+    pub fn encode_with_clients(
+        &self,
+        labels: &ClientLabels,
+        client_of: impl Fn(&Caller) -> Caller,
+        out: &mut Vec<u8>,
+    ) {
+        let start = out.len();
+        self.encode(out);
+        out[start] |= REQUEST_FLAG_CLIENT_TABLE;
+        for (caller, count) in &self.client_runs {
+            labels.encode_row(&client_of(caller), *count, out);
         }
     }
 

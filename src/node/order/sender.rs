@@ -122,7 +122,7 @@ impl<Target, Item: CallItem> Call<Target, Item> {
         let retryable = has_reads_and_writes.then(|| self.retryable_items());
         for (at, item) in self.items.iter().enumerate() {
             for (caller, command) in item.commands() {
-                request.push(command, caller.is_read, caller.protocol);
+                request.push_from(caller, command);
                 if !caller.is_read {
                     request.raise_durability(item.durability());
                 } else if retryable.as_ref().is_some_and(|retryable| !retryable[at]) {

@@ -350,7 +350,7 @@ impl Engine {
         {
             self.admission.last_http_warning_ms = self.now_ms;
             tracing::warn!(
-                client = client.session.address,
+                client = client.session.peer_address(),
                 "possible cross-protocol scripting attack: closed a connection that sent POST or Host:, \
                  as a browser does"
             );

@@ -44,7 +44,7 @@ pub(super) fn log_change(client: &Client, request: Request<'_>) {
         Some(user) => tracing::info!(
             "user {} at {} requests {line}",
             escape::field(&user),
-            session.address
+            session.peer_address()
         ),
         None => tracing::info!("the application requests {line}"),
     }

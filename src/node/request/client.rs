@@ -80,7 +80,7 @@ impl Client {
         if !is_valid_name(name) {
             return Err(INVALID_NAME);
         }
-        self.session.name = name.to_vec();
+        self.session.rename(name);
         Ok(())
     }
 }

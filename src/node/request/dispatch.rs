@@ -1,6 +1,7 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
 use crate::base::config::Durability;
+use crate::base::hint::unlikely;
 use crate::base::metrics::error_reply_total;
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
@@ -91,6 +92,10 @@ impl Engine {
             error_reply_total(),
             self.metrics.counters.commands_processed,
         );
+        if unlikely(!client.session.is_label_published) {
+            let labels = &self.outbox.client_labels;
+            labels.publish(self.core, id, &mut client.session);
+        }
         let started = self.metrics.request_latencies.start();
         let flow = match self.outbox.monitors.is_active {
             false => self.handle_request(client, id, resolved, args),
@@ -313,8 +318,8 @@ impl Engine {
             // Through a message to this core, the entry is added only after the command has read or reset the log.
             let sender =
                 match spec.name.starts_with("slowlog") || spec.name.starts_with("commandlog") {
-                    true => Sender::Core(self.core, id),
-                    false => Sender::Local(Some(&client.session)),
+                    true => Sender::Caller(client.caller(self.core, id, 0)),
+                    false => Sender::Local(&client.session),
                 };
             self.outbox
                 .record_cost(&mut self.metrics, (spec, args), cost, sender);

@@ -65,7 +65,7 @@ pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args
         monitors.record(
             clock::now_us(),
             session.db,
-            &session.address,
+            session.peer_address(),
             args.get(0),
             args,
         );
@@ -88,7 +88,7 @@ pub(super) fn feed_queued_commands(
         }
         if !spec.flags.has(Flags::ADMIN) {
             let name = mutation::typed_name(spec.name, args);
-            let (now_us, address) = (clock::now_us(), &client.session.address);
+            let (now_us, address) = (clock::now_us(), client.session.peer_address());
             engine
                 .outbox
                 .monitors

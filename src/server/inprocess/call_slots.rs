@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::base::config::{Config, Name};
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX,
-    SESSION_CALLS_DEQUEUED_MAX,
+    CLIENT_INDEX_BITS, INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX,
+    INPROCESS_SESSIONS_MAX, SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::client::{Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
@@ -21,10 +21,6 @@ use crate::server::socket::SharedClients;
 use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
-
-/// The low bits of a client id hold the slot's index. The bits above them hold its generation, which counts how often
-/// the slot was reused.
-const INDEX_BITS: u32 = 24;
 
 /// One core's table of call slots.
 pub(crate) struct CallSlots {
@@ -151,11 +147,7 @@ impl CallSlots {
                 None => Login::internal(),
             },
             protocol: Protocol::Resp3,
-            address: match (session, proxied) {
-                (_, Some(address)) => address.to_string(),
-                (Some(_), None) => "embedded".to_string(),
-                (None, None) => String::new(),
-            },
+            address: proxied.unwrap_or_default().to_string(),
             connected_at_ms: now_ms,
             last_active_ms: now_ms,
             ..Session::default()
@@ -405,11 +397,11 @@ impl CallSlots {
 
 /// A slot's client id. The generation distinguishes it from earlier uses of the slot.
 fn client_id_of(index: usize, generation: u32) -> u64 {
-    CALL_ID_BIT | u64::from(generation) << INDEX_BITS | index as u64
+    CALL_ID_BIT | u64::from(generation) << CLIENT_INDEX_BITS | index as u64
 }
 
 fn slot_index_of(id: u64) -> usize {
-    (id & ((1 << INDEX_BITS) - 1)) as usize
+    (id & ((1 << CLIENT_INDEX_BITS) - 1)) as usize
 }
 
 impl CallSink for CallSlots {

@@ -9,7 +9,7 @@ use crate::base::limits::{
     ACCEPTS_PER_ITERATION_MAX, DESCRIPTORS_FOR_HEALTH_PROBES, LINGERING_REJECTED_CONNECTIONS_MAX,
 };
 use crate::client::Client;
-use crate::command::session::{Link, Login, Session};
+use crate::command::session::{Link, Login, Session, UNKNOWN_ADDRESS};
 use crate::net::resp::Protocol;
 use crate::rt::socket::Socket;
 use crate::rt::{self, Ring};
@@ -193,7 +193,7 @@ impl Connections {
             (Some(address), _) => address.to_string(),
             // Redis also shows a Unix socket as `path:0`.
             (None, Some(path)) => format!("{path}:0"),
-            (None, None) => String::new(),
+            (None, None) => UNKNOWN_ADDRESS.into(),
         };
         let mut client = Client::default();
         let user_names = session.as_mut().map(|tls| mem::take(&mut tls.user_names));

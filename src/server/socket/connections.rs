@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::base::limits::DescriptorBudget;
+use crate::base::limits::{CLIENT_INDEX_BITS, DescriptorBudget};
 use crate::base::metrics::Counters;
 use crate::client::WaitHandle;
 use crate::rt;
@@ -19,7 +19,7 @@ use super::shared::SharedClients;
 
 /// Maximum connections per core: the table index takes 24 bits of the connection id, which must fit in the 56-bit token
 /// of an I/O operation.
-pub(super) const CORE_CONNECTIONS_MAX: usize = 1 << 24;
+pub(super) const CORE_CONNECTIONS_MAX: usize = 1 << CLIENT_INDEX_BITS;
 
 /// The connections of one core, and its listeners.
 pub struct Connections {
@@ -100,7 +100,7 @@ pub(super) fn index_of(id: u64) -> usize {
 
 /// A connection's id. The generation distinguishes it from earlier connections at the same index.
 pub(super) fn id_of(index: usize, generation: u32) -> u64 {
-    u64::from(generation) << 24 | index as u64
+    u64::from(generation) << CLIENT_INDEX_BITS | index as u64
 }
 
 impl Connections {
@@ -156,7 +156,7 @@ impl Connections {
     #[inline]
     pub(super) fn get(&mut self, id: u64) -> Option<&mut Connection> {
         let entry = self.entries.get_mut(index_of(id))?;
-        if u64::from(entry.generation) != id >> 24 {
+        if u64::from(entry.generation) != id >> CLIENT_INDEX_BITS {
             return None;
         }
         entry.connection.as_deref_mut()

@@ -4,7 +4,7 @@ use std::os::fd::AsRawFd;
 
 use crate::base::clock;
 use crate::base::config::{Config, Name};
-use crate::base::limits::{BUFFER_IDLE_MS, RECEIVE_BUFFERS_SHARE};
+use crate::base::limits::{BUFFER_IDLE_MS, CLIENT_INDEX_BITS, RECEIVE_BUFFERS_SHARE};
 use crate::base::metrics::Counters;
 use crate::client::{Client, ClientView, Clients, Flow, OutputState, WaitHandle};
 use crate::command::session::Role;
@@ -24,7 +24,7 @@ impl Clients for Connections {
     #[inline]
     fn client(&mut self, id: u64) -> Option<&mut Client> {
         let entry = self.entries.get_mut(index_of(id))?;
-        if u64::from(entry.generation) != id >> 24 {
+        if u64::from(entry.generation) != id >> CLIENT_INDEX_BITS {
             return None;
         }
         let connection = entry.connection.as_deref_mut()?;

@@ -342,7 +342,7 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         ids.dedup();
         assert_eq!(ids.len(), 3, "{list}");
         assert!(
-            list.contains(&format!("id={session_id} addr=embedded ")),
+            list.contains(&format!("id={session_id} addr=embedded:0 ")),
             "{list}"
         );
         let info = raw_client.run("INFO clients").text();

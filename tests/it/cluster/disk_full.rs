@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::failure::{MountedFs, is_root_or_skip};
-use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, ok};
+use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, eventually, format_reply, ok};
 
 /// The longest time that a reply may take, allowing for a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,6 +51,14 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
     ] {
         assert_eq!(connection.run(line), expected, "{line}");
     }
+    // The leader's slow log names the client.
+    let mut leader = cluster.connect(cluster.leader());
+    assert_eq!(leader.run("CONFIG SET slowlog-log-slower-than 0"), ok());
+    assert_eq!(connection.run("LLEN list"), Value::Int(1));
+    let entry = format!("[LLEN list] {}", connection.stream().local_addr().unwrap());
+    eventually(&entry, || {
+        format_reply(&leader.run("SLOWLOG GET -1")).contains(&entry)
+    });
     // Blocking commands cannot be proxied, because a blocked client is registered on the node that it is connected to.
     let refused = connection.run("BLPOP list 1");
     assert!(refused.is_error("MISCONF "), "{refused:?}");

@@ -10,6 +10,7 @@
 //! - `move_clients`: blocked clients, `WATCH`, tracking, unconfirmed pops and backups across a move.
 //! - `scaling`: from one group to three and back, with `quorate rebalance` and `RAFT RETIRE`.
 //! - `commands`: what clients of a partitioned cluster see.
+//! - `client_addresses`: the client that the logs name for a forwarded command.
 //! - `scope`, `scope_blocking`, `scope_events`, `scope_transactions`: `keyspace-scope cluster`.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
@@ -22,6 +23,7 @@
 mod aborts;
 mod bootstrap;
 mod broken_links;
+mod client_addresses;
 mod commands;
 mod disasters;
 mod failover;

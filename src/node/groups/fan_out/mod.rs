@@ -27,8 +27,9 @@ use crate::net::resp::{Error, Failure, Protocol, Token, parse_int};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::groups::ForwardedCommandReply;
 use crate::node::groups::calls::Forwarding;
+use crate::node::order::submission::internal_caller;
 use crate::rt;
-use crate::shard::ForwardedCommand;
+use crate::shard::{Caller, ForwardedCommand};
 
 /// One group's reply to a part.
 struct Part {
@@ -70,6 +71,8 @@ fn parse_slots(text: &[u8]) -> Option<SlotSet> {
 /// The state of one client command.
 struct FanOut {
     forwarding: Rc<Forwarding>,
+    /// Whom the command logs name. Its protocol is that of the parts, RESP2.
+    client: Caller,
     db: u8,
     durability: Durability,
     /// See [`Forwarder::push`](super::forwarder::Forwarder::push).
@@ -85,6 +88,7 @@ impl FanOut {
     fn new(forwarding: &Rc<Forwarding>) -> FanOut {
         FanOut {
             forwarding: forwarding.clone(),
+            client: internal_caller(0),
             db: 0,
             durability: Durability::Low,
             is_overdue: false,
@@ -181,7 +185,7 @@ impl FanOut {
             (id == FLUSH_ID).then_some(self.durability),
         );
         self.forwarding
-            .forward_part(slot, command, durability, Protocol::Resp2, self.is_overdue)
+            .forward_part(slot, command, durability, self.client, self.is_overdue)
     }
 }
 
@@ -207,6 +211,10 @@ fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<
 /// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight.
 pub fn start(forwarding: &Rc<Forwarding>, command: ForwardedCommand, is_overdue: bool) {
     let mut fan_out = FanOut {
+        client: Caller {
+            protocol: Protocol::Resp2,
+            ..command.caller
+        },
         durability: command.durability,
         is_overdue,
         ..FanOut::new(forwarding)

@@ -174,7 +174,7 @@ impl Coordinator<'_> {
             slot,
             command,
             durability,
-            self.caller.protocol,
+            self.caller,
             self.is_overdue,
         )
     }

@@ -315,7 +315,7 @@ impl Task {
 
     fn start_probe(&mut self, index: usize, delay: Duration) {
         if self.probed_parts.insert(index) {
-            let (part, protocol) = (&self.parts[index], self.waiter.request.caller.protocol);
+            let (part, caller) = (&self.parts[index], self.waiter.request.caller);
             let (waits, slot, probe) = (
                 self.waits.clone(),
                 part.slot,
@@ -329,7 +329,7 @@ impl Task {
                     index,
                     waits
                         .forwarding
-                        .forward_part(slot, probe, None, protocol, false)
+                        .forward_part(slot, probe, None, caller, false)
                         .await,
                 )
             }));
@@ -393,13 +393,9 @@ impl Task {
             .spec
             .writes()
             .then(|| request.durability.expect("set by the client's core"));
-        self.waits.forwarding.forward_part(
-            part.slot,
-            command,
-            durability,
-            request.caller.protocol,
-            false,
-        )
+        self.waits
+            .forwarding
+            .forward_part(part.slot, command, durability, request.caller, false)
     }
 
     /// Runs `parts` concurrently. The wait continues if they find nothing.
