@@ -215,8 +215,12 @@ fn check_partitioned(interpreter: &Path, script: &str, library: &str, variable: 
         .arg(cluster.address(node))
         .env(variable, tag);
     cluster.set_namespace(node, &mut command);
-    let output = ChildProgram::start(command).read_line();
-    assert!(output.contains("all well"), "{output}");
+    let exit = command.output().unwrap();
+    let output = String::from_utf8_lossy(&[exit.stdout, exit.stderr].concat()).into_owned();
+    assert!(
+        exit.status.success() && output.contains("all well"),
+        "{output}"
+    );
     let errors = cluster.connect(node).run("INFO errorstats").text();
     assert!(!errors.contains("CROSSSLOT"), "{errors}");
 }
