@@ -103,6 +103,38 @@ fn a_transaction_over_groups_is_restored_whole_or_not_at_all_despite_clock_skew(
     }
 }
 
+/// Restarts `node` with its clock an hour ahead.
+fn set_clock_ahead(archive: &Archive, cluster: &mut Cluster, node: usize) {
+    archive.catch_up(2);
+    cluster.stop(node);
+    let library = build_clock_shift_library(archive.scratch.path(), 3600);
+    cluster.start_with_env_var(node, &[], Some(("LD_PRELOAD", library.to_str().unwrap())));
+    await_groups(cluster, 2);
+}
+
+#[test]
+fn no_skew_divides_a_transaction_or_a_move() {
+    for (node, is_move) in [(0, false), (1, false), (0, true), (1, true)] {
+        let archive = Archive::new();
+        let mut cluster = start_with_keys(&archive);
+        split_off(&mut cluster, 1..2, 8192);
+        set_clock_ahead(&archive, &mut cluster, node);
+        if is_move {
+            move_slots(&cluster, 0, "3300 3300 TO 8192");
+        }
+        // After the move, `f` is the only one of these keys in the first group.
+        assert_eq!(cluster.connect(0).run("MSET a 1 b 1 f 1"), ok());
+        let until = format!("--until {}", quiet_point());
+        archive.catch_up(2);
+        let reply = archive.restore(&until, 3).connection.run("MGET a b");
+        assert_eq!(
+            reply.elements(),
+            [bulk("0"), bulk("0")],
+            "node {node}, {is_move}"
+        );
+    }
+}
+
 #[test]
 fn a_transaction_whose_first_part_is_not_archived_is_left_out() {
     let archive = Archive::new();

@@ -11,7 +11,9 @@
 //! - `scaling`: from one group to three and back, with `quorate rebalance` and `RAFT RETIRE`.
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `client_addresses`: the client that the logs name for a forwarded command.
-//! - `scope`, `scope_blocking`, `scope_events`, `scope_transactions`: `keyspace-scope cluster`.
+//! - `scope`, `scope_blocking`, `scope_events`, `scope_transactions`, `scope_scripts`: `keyspace-scope cluster`.
+//! - `ordered_pipelines`: the order in which a pipeline's writes become visible.
+//! - `cuts`: backups and exports of all groups at one instant.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
 //! - `failover`: commands for a group whose leader fails.
 //! - `outages`: commands for a group without a quorum.
@@ -25,17 +27,20 @@ mod bootstrap;
 mod broken_links;
 mod client_addresses;
 mod commands;
+mod cuts;
 mod disasters;
 mod failover;
 mod generations;
 mod move_clients;
 pub mod moves;
+mod ordered_pipelines;
 mod outages;
 mod pops;
 mod scaling;
 mod scope;
 mod scope_blocking;
 mod scope_events;
+mod scope_scripts;
 mod scope_transactions;
 mod split_checks;
 mod splits;

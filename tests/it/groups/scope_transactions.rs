@@ -13,17 +13,17 @@ use super::scope::{CLUSTER_SCOPE, expect_next};
 use super::{await_groups, await_reply, bootstrap_groups, expect_replies, group_nodes};
 use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, Value, eventually, format_reply};
 
-const GROUPS: [u16; 3] = [0, 5461, 10922];
+pub(super) const GROUPS: [u16; 3] = [0, 5461, 10922];
 
 /// For tests that wait for locks, which a busy machine holds for longer.
-const PATIENT: &[&str] = &[
+pub(super) const PATIENT: &[&str] = &[
     "--keyspace-scope",
     "cluster",
     "--no-quorum-timeout",
     "20000",
 ];
 
-fn three_groups(cluster: &mut Cluster) -> [usize; 3] {
+pub(super) fn three_groups(cluster: &mut Cluster) -> [usize; 3] {
     bootstrap_groups(cluster, 3, |node| format!("zone{node}"));
     GROUPS.map(|group| group_nodes(cluster, group)[0])
 }
@@ -35,13 +35,13 @@ fn await_field(cluster: &Cluster, node: usize, name: &str, value: &str) {
 }
 
 /// Runs `lines` in a transaction, and returns the formatted reply to `EXEC`.
-fn exec(connection: &mut Connection, lines: &[&str]) -> String {
+pub(super) fn exec(connection: &mut Connection, lines: &[&str]) -> String {
     let replies = connection.pipeline(&[&["MULTI"], lines, &["EXEC"]].concat());
     format_reply(replies.unwrap().last().unwrap())
 }
 
 /// Replaces each `@` in a random template with a random key.
-fn random_line(rng: &mut StdRng, templates: &[&str]) -> String {
+pub(super) fn random_line(rng: &mut StdRng, templates: &[&str]) -> String {
     let (template, mut line) = (
         templates[rng.random_range(0..templates.len())],
         String::new(),
@@ -219,7 +219,7 @@ fn tracking_blocked_clients_and_cached_scripts_cover_every_part() {
 }
 
 /// Sends a transaction through `coordinator`, which dies at `failpoint`.
-fn crash_during(
+pub(super) fn crash_during(
     cluster: &mut Cluster,
     coordinator: usize,
     failpoint: &'static str,
@@ -337,7 +337,7 @@ fn locks_end_while_a_voter_is_down_under_min_durability_all() {
 
 /// Repeats `step` on a connection to each of `nodes` while `body` runs. `body` gets a function that waits for more
 /// successful steps of every connection.
-fn under_load(
+pub(super) fn under_load(
     cluster: &mut Cluster,
     nodes: &[usize],
     step: impl Fn(&mut Connection) -> Option<()> + Sync,

@@ -295,7 +295,8 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     let refusal = format_reply(&first.run(&split));
     assert!(
         refusal.contains("(script), and")
-            && refusal.contains("(exec, mset) unless keyspace-scope is cluster: add FORCE"),
+            && refusal.contains("(exec, mset) unless keyspace-scope is cluster: add FORCE")
+            && refusal.contains("unless ordered-pipelines is yes"),
         "{refusal}"
     );
 

@@ -1,0 +1,137 @@
+//! With `ordered-pipelines`, no write of a connection is visible before an earlier one. Of three groups, the keys `b`,
+//! `c` and `a` are in the first, the second and the third.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use super::moves::move_slots;
+use super::scope_transactions::{PATIENT, random_line, three_groups, under_load};
+use super::{await_reply, expect_replies};
+use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, format_reply};
+
+fn start(nodes: usize) -> (Cluster, [usize; 3]) {
+    let args = [PATIENT, &["--ordered-pipelines", "yes"]].concat();
+    let mut cluster = Cluster::on_loopback(nodes, &args).with_cores(&[1, 4, 2]);
+    let nodes = three_groups(&mut cluster);
+    (cluster, nodes)
+}
+
+#[test]
+fn a_worker_finds_the_data_of_each_job_that_it_pops() {
+    let (mut cluster, [first, second, third]) = start(3);
+    let (next_job, data) = (AtomicU64::new(0), "x".repeat(20_000));
+    let produce = |connection: &mut Connection| {
+        let mut lines = Vec::new();
+        for _ in 0..1 + next_job.load(Relaxed) % 4 {
+            let job = next_job.fetch_add(1, Relaxed);
+            let (key, push) = (format!("job:{job}"), format!("RPUSH {{b}}queue {job}"));
+            match job % 7 {
+                0 => lines.push(format!(
+                    "EVAL return(redis.call('set',KEYS[1],ARGV[1])) 1 {key} {data}"
+                )),
+                1 => lines.extend(["MULTI".into(), format!("SET {key} {data}"), "EXEC".into()]),
+                2 => lines.push(format!("WITH ONCE {{{key}}}receipt 60000 SET {key} {data}")),
+                3 => lines.push(format!("MSET {key} {data} c {job}")),
+                4 => lines.extend([
+                    format!("SET {key} {data}"),
+                    "GET a".into(),
+                    "LPOP {c}empty".into(),
+                ]),
+                _ => lines.push(format!("SET {key} {data}")),
+            }
+            match job % 3 {
+                0 => lines.extend(["MULTI".into(), push, "EXEC".into()]),
+                _ => lines.push(push),
+            }
+        }
+        let replies = connection.pipeline(&lines).unwrap();
+        assert!(
+            !replies.iter().any(|reply| reply.is_error("")),
+            "{replies:?}"
+        );
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        Some(())
+    };
+    under_load(&mut cluster, &[first, second], produce, |cluster, _| {
+        let (mut worker, mut reader) = (cluster.connect(first), cluster.connect(third));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for _ in 0..200 {
+                    let job = worker.run("BLPOP {b}queue 0").elements()[1].text();
+                    assert_eq!(
+                        reader.run(&format!("EXISTS job:{job}")).int(),
+                        1,
+                        "job {job}"
+                    );
+                }
+            });
+            move_slots(cluster, first, "3000 4000 TO 10922");
+        });
+    });
+}
+
+#[test]
+fn replies_equal_those_of_a_single_node() {
+    const LINES: &[&str] = &[
+        "SET @ 1",
+        "SET @ x NX",
+        "INCR @",
+        "APPEND @ 2",
+        "GET @",
+        "DEL @",
+        "MSET @ 1 @ 2",
+        "MSETNX @ 1 @ 2",
+        "MGET @ @ @",
+        "HSET {@}h f 1.5",
+        "HGETALL {@}h",
+        "RPUSH {@}l x y",
+        "LPOP {@}l",
+        "BLPOP {@}none 0.001",
+        "SELECT 0",
+        "SELECT 1",
+        "PING",
+        "WITH DURABILITY low INCR @",
+        "EVAL return(redis.call('append',KEYS[1],'3')) 1 @",
+        "EVALSHA ffffffffffffffffffffffffffffffffffffffff 1 @",
+    ];
+    let (cluster, _) = start(6);
+    let (reference, mut rng) = (Server::start(&[]), StdRng::seed_from_u64(1));
+    for node in 0..6 {
+        let mut lines = vec![format!("HELLO {}", 2 + node % 2)];
+        lines.extend((0..150).map(|_| random_line(&mut rng, LINES)));
+        lines.extend((0..1500).map(|_| random_line(&mut rng, &LINES[..7])));
+        let [actual, expected] = [
+            cluster.connect(node),
+            Connection::open(reference.port(), TEST_TIMEOUT).unwrap(),
+        ]
+        .map(|mut one| one.pipeline(&lines).unwrap());
+        for at in 1..lines.len() {
+            assert_eq!(
+                actual[at],
+                expected[at],
+                "{:?}",
+                &lines[at.saturating_sub(8)..=at]
+            );
+        }
+    }
+}
+
+#[test]
+fn a_full_group_refuses_only_its_own_writes() {
+    let (cluster, [first, _, third]) = start(3);
+    await_reply(&cluster, third, "CONFIG SET maxmemory 1", "OK");
+    await_reply(&cluster, first, "SET a 1", "-OOM");
+    let mut connection = cluster.connect(first);
+    let replies = connection
+        .pipeline(&["INCR b", "INCR c", "INCR a", "INCR b", "DEL a"])
+        .unwrap();
+    let replies = Vec::from_iter(
+        replies
+            .iter()
+            .map(|reply| format_reply(reply)[..2].to_string()),
+    );
+    assert_eq!(replies, [":1", ":1", "-O", ":2", ":0"]);
+    expect_replies(&mut connection, &[("MGET b c", "[2 1]")]);
+}
