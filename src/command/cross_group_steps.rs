@@ -242,6 +242,12 @@ fn list_locks(context: &Context<'_>, args: Args<'_>) -> Outcome<'static> {
 
 fn cut_state(catalog: &Catalog, args: Args<'_>) -> Outcome<'static> {
     let groups = requested_slots(args)?;
+    #[cfg(feature = "sim")]
+    let groups = if has_bug(Bug::CutPastLocks) {
+        SlotSet::empty()
+    } else {
+        groups
+    };
     let attempts = catalog.locks().map(|lock| lock.attempt);
     let attempts = Vec::from_iter(attempts.filter(|attempt| groups.contains(attempt.decider)));
     let is_first = |attempt: &&Attempt| attempt.participants.first() == Some(&catalog.group_id());

@@ -11,6 +11,7 @@
 //! - queues are linearizable: no element is lost, popped twice or popped out of order, and a pop returns nothing only
 //!   if the queue was empty at some time during the pop; see the module `queues` for outages;
 //! - transactions over several keys are strictly serializable (`adya`);
+//! - the checkpoints of a backup hold one instant of the history (`cuts.rs`);
 //! - every node has the same dataset at the same log index;
 //! - therefore no acknowledged write was lost, within the guarantee of its durability level;
 //! - under a last network fault that stays, a majority serves and the verdict is true; see the module `broken_links`.
@@ -37,6 +38,7 @@ mod check;
 mod client;
 mod cluster;
 mod convergence;
+mod cuts;
 mod disasters;
 mod disk;
 mod durability;

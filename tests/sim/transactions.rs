@@ -25,7 +25,7 @@ use crate::workload::{RequestError, Worker};
 const CLIENT_COUNT: usize = 4;
 
 /// Each quarter of the slots has one of them. A missing account has the balance 0.
-const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
+pub const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// The step that a node has just applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,6 +68,9 @@ pub fn start(driver: &Rc<SplitDriver>, faults: TransactionFaults) {
             }
             _ => driver.spawn(run_client(worker)),
         }
+    }
+    if matches!(faults, TransactionFaults::Anywhere) {
+        crate::cuts::start(driver);
     }
     driver.spawn(watch_stages(driver.clone(), faults));
 }

@@ -12,6 +12,7 @@ use futures::future::select;
 use crate::base::config::{Config, RecoveryOptions};
 use crate::base::error::Fatal;
 use crate::base::layout::Layout;
+use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
 pub use crate::catalog::{
     AttemptId, Catalog, Import, Move, MovePhase, SplitAttempt, SplitDecision,
@@ -20,6 +21,8 @@ use crate::client::Clients;
 use crate::command::handover::{ABORT_SPLIT_ID, COMMIT_SPLIT_ID};
 use crate::command::mutation;
 use crate::data::value::Digest;
+use crate::data::value::Value;
+use crate::data::value::chunk::{ChunkReader, Record};
 use crate::net::resp::parse_int;
 use crate::node::cluster::membership::Cluster;
 use crate::node::core::engine::Engine;
@@ -31,6 +34,7 @@ use crate::node::groups::moves::MoveCommand;
 use crate::node::health::{NodeInfo, ProbeError, Report, Survey};
 use crate::node::order::entry;
 use crate::node::raft_core::{PersistentState, recover_with_storage, start_raft_with_storage};
+use crate::psync::{CutCallback, CutCheckpoint, CutTicket};
 use crate::raft::{Group, GroupState, MembershipChangeError};
 use crate::rt::mesh::create_mesh;
 use crate::rt::{self, Doorbell, Parker};
@@ -282,6 +286,24 @@ impl SimulatedNode {
         reply.map(drop).map_err(|error| error.to_string())
     }
 
+    /// Takes part in a cut as a tool's connection would; see `psync/cut.rs`. The result has the strings of
+    /// database 0.
+    pub fn join_cut(
+        &self,
+        token: u64,
+        group_count: u16,
+    ) -> impl Future<Output = Option<CutContent>> + use<> {
+        let (done, checkpoint) = futures::channel::oneshot::channel();
+        let callback = CutCallback {
+            is_wanted: Box::new(|| true),
+            on_done: Box::new(|checkpoint| drop(done.send(checkpoint))),
+        };
+        if let Some(groups) = &self.groups {
+            groups.cuts.join(CutTicket { token, group_count }, callback);
+        }
+        async { Some(CutContent::read(checkpoint.await.ok()?.ok()?)) }
+    }
+
     /// The state of slot moves in the catalog of the node's first shard: the slots that the group owns, its outgoing
     /// move and its import.
     pub fn move_state(&self) -> Option<(SlotSet, Option<Move>, Option<Import>)> {
@@ -310,6 +332,35 @@ impl SimulatedNode {
     /// The fatal error of one of the node's cores, if any.
     pub fn fatal_error(&self) -> Option<String> {
         self.fatal_error.borrow().clone()
+    }
+}
+
+/// One group's part of a cut.
+pub struct CutContent {
+    pub slots: SlotSet,
+    pub strings: Vec<(String, String)>,
+}
+
+impl CutContent {
+    fn read(CutCheckpoint { reader, slots, .. }: CutCheckpoint) -> CutContent {
+        let (mut strings, text) = (Vec::new(), |bytes: &[u8]| {
+            String::from_utf8_lossy(bytes).into_owned()
+        });
+        let read = reader.read(|chunk| {
+            let mut records = ChunkReader::new(&chunk).expect("a valid chunk");
+            while let Some((record, _)) = records.next_record().expect("a valid record") {
+                if let Record::Entry(entry) = record
+                    && entry.db == 0
+                    && slots.contains(slot_of(entry.key))
+                    && let Some(value) = Value::string_from_serialized(entry.value)
+                {
+                    strings.push((text(entry.key), text(value)));
+                }
+            }
+            Ok(())
+        });
+        read.expect("a checkpoint in memory");
+        CutContent { slots, strings }
     }
 }
 

@@ -162,6 +162,8 @@ pub enum Bug {
     UnlockWithoutDecision,
     /// The decider commits an attempt that it has aborted.
     CommitAfterAbort,
+    /// A cut is taken although slots are locked.
+    CutPastLocks,
     /// The decider forgets a commit while a participant still holds its lock.
     ForgetUnconfirmedCommits,
     /// A node proxies a read to the leader although it has already forwarded a later write of that connection.
