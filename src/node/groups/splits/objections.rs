@@ -23,6 +23,10 @@ use crate::rt::{self, net};
 
 use super::{POLL_INTERVAL, Splits};
 
+/// No objection, since most clients do not depend on that order.
+const PIPELINE_ADVICE: &str =
+    ". A pipeline's writes then keep their order only per slot, unless ordered-pipelines is yes";
+
 impl Splits {
     /// Resolves `ids` to the learners that will form the new group.
     pub(super) fn resolve_learners(
@@ -135,10 +139,19 @@ impl Splits {
         for response in join_all(responses).await {
             objections.extend(response?);
         }
+        let catalog = self.node.catalog();
+        let advice = match catalog.orders_pipelines() {
+            true => "",
+            false => PIPELINE_ADVICE,
+        };
         match force || objections.is_empty() {
+            true if catalog.is_cluster_scope() && !advice.is_empty() => {
+                tracing::warn!("splitting the group{advice}");
+                Ok(())
+            }
             true => Ok(()),
             false => invalid_request_error(format!(
-                "{}: add FORCE to split anyway",
+                "{}: add FORCE to split anyway{advice}",
                 objections.join("; ")
             )),
         }
