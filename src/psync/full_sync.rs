@@ -51,6 +51,7 @@ pub struct SnapshotJob {
     slots: SlotSet,
     /// See [`CUT_FIELD`].
     cut: Option<u64>,
+    is_cluster_scope: bool,
 }
 
 /// Checks that the keyspace is complete enough to be sent as a snapshot.
@@ -75,11 +76,16 @@ impl SnapshotJob {
             has_functions: catalog.libraries().next().is_some(),
             slots: catalog.owned_slots().clone(),
             cut: None,
+            is_cluster_scope: catalog.is_cluster_scope(),
         }
     }
 
     pub fn in_cut(self, cut: Option<u64>, slots: SlotSet) -> SnapshotJob {
-        SnapshotJob { cut, slots, ..self }
+        SnapshotJob {
+            cut: cut.filter(|_| self.is_cluster_scope),
+            slots,
+            ..self
+        }
     }
 
     /// Starts a thread that writes the newest checkpoint to `pipe`. If that fails, the file is truncated.

@@ -299,9 +299,6 @@ pub async fn start_raft_with_storage(
         leader_changes: Cell::new(0),
         replication_id: Cell::new(None),
     };
-    if let Some(groups) = &raft.groups {
-        groups.cuts.recorder.attach_checkpoints(raft.checkpoints());
-    }
     raft.finish_startup(config)
 }
 
@@ -338,6 +335,9 @@ async fn record_log_loss(config: &Config, storage: &PersistentState) -> Result<b
 impl RaftCore {
     /// Applies the settings, and starts the archive and the periodic fsync of the log.
     fn finish_startup(mut self, config: &Config) -> Result<RaftCore, Fatal> {
+        if let Some(groups) = &self.groups {
+            groups.cuts.recorder.attach_checkpoints(self.checkpoints());
+        }
         let (storage, rpc) = (
             (&self.log, &self.state_machine.store),
             self.cluster.as_ref().map(|cluster| cluster.rpc.clone()),

@@ -163,7 +163,10 @@ impl BackupScheduler {
             state.info.is_running = false;
             pause = match result {
                 // The Raft group was split, so its slots have changed: start over at once.
-                Err(_) if state.slots != job.slots => Duration::ZERO,
+                Err(_) if state.slots != job.slots => {
+                    progress.failures.1 = 0;
+                    Duration::ZERO
+                }
                 Ok(pause) => pause,
                 // The node is stopping, so this is not a failure.
                 Err(_) if state.is_stopped => return,
@@ -175,6 +178,7 @@ impl BackupScheduler {
                 Err(error)
                     if error.contains(NOTHING_APPLIED_ERROR) || error == GROUPS_FORMING_ERROR =>
                 {
+                    progress.failures.1 = 0;
                     Duration::from_secs(1)
                 }
                 Err(error) => {

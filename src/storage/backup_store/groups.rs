@@ -28,7 +28,8 @@ pub const SLOTS_FIELD: &str = "quorate-slots";
 pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
 
 /// The RDB auxiliary field that says which instant of the cluster a group's snapshot holds. Files with the same value
-/// are consistent. It follows [`SLOTS_FIELD`], and is absent below cluster version 4.
+/// are consistent. It follows [`SLOTS_FIELD`]. It is absent below cluster version 4, and under `keyspace-scope group`,
+/// where no transaction spans groups.
 pub const CUT_FIELD: &str = "quorate-cut";
 
 const FOLDER_PREFIX: &str = "slots-";

@@ -72,8 +72,8 @@ fn a_move_redirects_blocked_clients_aborts_watchers_and_invalidates_tracked_keys
 }
 
 /// Starts groups 0, 5461 and 10922 with one node each.
-fn three_groups() -> (Cluster, [usize; 3]) {
-    let mut cluster = Cluster::on_loopback(3, &[]);
+fn three_groups(args: &[&str]) -> (Cluster, [usize; 3]) {
+    let mut cluster = Cluster::on_loopback(3, args);
     bootstrap_groups(&mut cluster, 3, |node| format!("zone{node}"));
     let nodes = [0, 5461, 10922].map(|group| group_nodes(&cluster, group)[0]);
     (cluster, nodes)
@@ -81,7 +81,7 @@ fn three_groups() -> (Cluster, [usize; 3]) {
 
 #[test]
 fn the_target_redelivers_a_pop_whose_client_never_got_it() {
-    let (mut cluster, [source, target, third]) = three_groups();
+    let (mut cluster, [source, target, third]) = three_groups(&[]);
     let mut client = cluster.connect(third);
     expect_replies(
         &mut client,
@@ -114,8 +114,17 @@ fn the_target_redelivers_a_pop_whose_client_never_got_it() {
 }
 
 #[test]
-fn the_backup_tool_starts_over_if_slots_move_meanwhile() {
-    let (mut cluster, [source, target, third]) = three_groups();
+fn the_backup_tool_follows_slots_that_move_meanwhile() {
+    back_up_across_a_move(&[], false);
+}
+
+#[test]
+fn below_cluster_version_4_the_backup_tool_starts_over_if_slots_move_meanwhile() {
+    back_up_across_a_move(&["--cluster-version-max", "3"], true);
+}
+
+fn back_up_across_a_move(args: &[&str], starts_over: bool) {
+    let (mut cluster, [source, target, third]) = three_groups(args);
     fill(&mut cluster.connect(source), 1000);
     let folder = cluster.directory(source).with_extension("backups");
     // The tool lists the groups, and then waits for this node.
@@ -149,7 +158,7 @@ fn the_backup_tool_starts_over_if_slots_move_meanwhile() {
     let exit = tool.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&exit.stderr);
     assert!(
-        exit.status.success() && errors.contains("starting over"),
+        exit.status.success() && errors.contains("starting over") == starts_over,
         "{errors}"
     );
 
