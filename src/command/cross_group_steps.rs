@@ -106,11 +106,12 @@ fn prepare(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let Some(scripts) = check_scripts(catalog, &head, part, context.is_memory_full)? else {
         return Ok(Reply::Raw(MISROUTED_REPLY.into()));
     };
+    let header = mutation::parse_header(args.buffer()).ok_or(Error::SYNTAX)?;
     let lock = Lock {
         locked_ms: context.now_ms,
         attempt: head.attempt,
         slots,
-        command: args.buffer(),
+        command: &args.buffer()[..header.length],
         script_rows: &scripts.into_encoded_rows(),
     };
     context.change_catalog(CatalogChange::add_lock(&lock))?;

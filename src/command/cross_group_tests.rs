@@ -174,3 +174,28 @@ fn only_reads_of_declared_keys_run_without_locks() {
         );
     }
 }
+
+#[test]
+fn a_group_whose_functions_are_not_the_coordinators_has_the_attempt_repeated() {
+    let library = |result: u8| {
+        format!("#!lua name=l\nredis.register_function('f', function() return {result} end)")
+    };
+    let load = |fixture: &mut Fixture, result| {
+        fixture.run(OwnedArgs::new(["FUNCTION", "LOAD", "REPLACE", &library(result)]).args());
+    };
+    let mut coordinator = group(0);
+    load(&mut coordinator, 2);
+    for (group_id, step, key, accepted) in [
+        (0, PREPARE_ID, "b", "+OK\r\n"),
+        (8192, DECIDE_ID, "a", "*1\r\n:2\r\n"),
+    ] {
+        let (mut fixture, call) = (group(group_id), encode(&format!("FCALL f 1 {key}")));
+        let division = Division::new(&call, &|_| group_id, group_id).unwrap();
+        let fingerprint = division.parts[&group_id].script_fingerprint(&coordinator.catalog);
+        let head = StepHead::encode(&attempt(1, 0), fingerprint, &[]);
+        for (result, expected) in [(1, "M"), (2, accepted)] {
+            load(&mut fixture, result);
+            assert_eq!(run(&mut fixture, step, &[&head, b"", &call]), expected);
+        }
+    }
+}

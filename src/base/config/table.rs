@@ -320,7 +320,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::SlotMoveRate, "slot-move-rate", "0", memory(0, 1 << 40), ClusterWide, "Bytes per second that a slot move copies; 0 means no limit."),
     directive(Name::SlotMovePauseMax, "slot-move-pause-max", "1000", time(MILLISECOND, 10, 600_000), ClusterWide, "Milliseconds that a slot move may pause its slots for the last changes."),
     directive(Name::KeyspaceScope, "keyspace-scope", "group", Word(&["group", "cluster"]), ClusterWide, "What a node of a partitioned cluster answers for, as in SCAN and FLUSHALL."),
-    directive(Name::OrderedPipelines, "ordered-pipelines", "no", Flag, ClusterWide, "With keyspace-scope cluster, a pipeline's writes become visible in order, also across groups."),
+    directive(Name::OrderedPipelines, "ordered-pipelines", "no", Flag, ClusterWide, "With keyspace-scope cluster, make a pipeline's writes visible in order across groups."),
     directive(Name::Consistency, "consistency", "linearizable", ValueKind::Consistency, Runtime, "Default consistency level of reads."),
     directive(Name::Dir, "dir", "./quorate-data", Text, Startup, "Data directory; one per node."),
     directive(Name::LogBackend, "log-backend", "segment", Word(&["segment", "fjall"]), Startup, "Storage backend of the Raft log."),
