@@ -78,6 +78,14 @@ pub enum Feature {
     ParallelConfirmation,
     /// A follower of three commits an entry that it and the leader have written.
     SyncNotices,
+    /// A transaction over several groups checks its scripts before it commits, and runs them as they were checked.
+    PreparedScripts,
+    /// A step of a transaction or a move records the positions in other groups' logs that it depends on.
+    LoggedCauses,
+    /// The groups take the checkpoints of a backup at one instant.
+    BackupCuts,
+    /// A call with commands names their clients.
+    ClientTables,
     /// `RAFT MOVE .. EVICT` and `RAFT MOVE CAPACITY`.
     EvictingMoves,
     /// A slot move sends large values in patches, and the keys' access clocks.
@@ -125,7 +133,11 @@ impl Feature {
             | Feature::MovePatches
             | Feature::ReadLease
             | Feature::ParallelConfirmation
-            | Feature::SyncNotices => FOURTH,
+            | Feature::SyncNotices
+            | Feature::PreparedScripts
+            | Feature::LoggedCauses
+            | Feature::BackupCuts
+            | Feature::ClientTables => FOURTH,
         }
     }
 

@@ -335,6 +335,9 @@ async fn record_log_loss(config: &Config, storage: &PersistentState) -> Result<b
 impl RaftCore {
     /// Applies the settings, and starts the archive and the periodic fsync of the log.
     fn finish_startup(mut self, config: &Config) -> Result<RaftCore, Fatal> {
+        if let Some(groups) = &self.groups {
+            groups.cuts.recorder.attach_checkpoints(self.checkpoints());
+        }
         let (storage, rpc) = (
             (&self.log, &self.state_machine.store),
             self.cluster.as_ref().map(|cluster| cluster.rpc.clone()),
