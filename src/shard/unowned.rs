@@ -112,7 +112,7 @@ impl Shard {
     }
 
     /// Deletes unowned keys ahead of schedule, for as long as a search for eviction victims takes. Returns whether that
-    /// has removed `count` keys, so that none need be evicted.
+    /// has removed `count` keys, or must wait as writes do, so that none need be evicted.
     pub(super) fn drop_unowned_keys_for_memory(&mut self, count: usize) -> bool {
         let mut dropped = 0;
         for _ in 0..EVICTION_SCAN_KEYS / SLOT_CLEANUP_STEP_KEYS {
@@ -121,7 +121,7 @@ impl Shard {
             }
         }
         // A search for very many keys finds no more than this either.
-        dropped >= count.clamp(1, SLOT_CLEANUP_STEP_KEYS)
+        dropped >= count.clamp(1, SLOT_CLEANUP_STEP_KEYS) || self.is_snapshot_lagging()
     }
 
     /// Returns the number of deleted keys.

@@ -369,6 +369,7 @@ impl Shard {
         if self.is_dropping_unowned_keys() && self.drop_unowned_keys_for_memory(search.key_count) {
             return Victims {
                 may_find_more: true,
+                drops_unowned_keys: true,
                 ..Victims::default()
             };
         }

@@ -43,6 +43,8 @@ pub struct Victims {
     pub has_mostly_receipts: bool,
     /// Another search may find more victims right away.
     pub may_find_more: bool,
+    /// The shard frees memory by dropping the keys of other groups instead.
+    pub drops_unowned_keys: bool,
     /// Empty unless the search was a survey.
     pub survey: Survey,
 }

@@ -6,6 +6,7 @@
 //! Invariants
 //! - Nothing is evicted while memory is below the limit. Fragmentation that has not been reclaimed counts in part.
 //! - The policy ranks the keys of all shards together, however unevenly they are spread (`eviction/shares.rs`).
+//! - No shard's keys are evicted while another frees enough memory by dropping the keys of other groups.
 //! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
 //! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,
 //!   because clients may have accessed them since their selection.
@@ -106,6 +107,9 @@ struct Search {
     has_evictable_keys: bool,
     has_mostly_receipts: bool,
     may_find_more: bool,
+    /// A shard drops unowned keys instead of selecting victims: in this search, and in the one before.
+    drops_unowned_keys: bool,
+    follows_key_drop: bool,
 }
 
 impl Search {
@@ -251,7 +255,9 @@ impl Eviction {
         let request = VictimSearch {
             key_count,
             score_min: 0,
-            is_survey: self.has_discarded_candidates || self.search.has_fallen_short(),
+            is_survey: self.has_discarded_candidates
+                || self.search.drops_unowned_keys
+                || self.search.has_fallen_short(),
             reselects: std::mem::take(&mut self.has_discarded_candidates),
         };
         let requests = self.shares.divide(request, shards, samples, now_ms);
@@ -259,6 +265,7 @@ impl Eviction {
             pending_shards: requests.len(),
             has_asked_all_shards: requests.len() == shards,
             wanted_keys: requests.iter().map(|(_, one)| one.key_count).sum(),
+            follows_key_drop: self.search.drops_unowned_keys,
             ..Search::default()
         };
         self.iteration.has_searched = true;
@@ -275,6 +282,7 @@ impl Eviction {
         search.has_evictable_keys |= !victims.no_evictable_keys;
         search.has_mostly_receipts |= victims.has_mostly_receipts;
         search.may_find_more |= victims.may_find_more;
+        search.drops_unowned_keys |= victims.drops_unowned_keys;
         self.shares.add_survey(shard, victims.survey);
         if self.candidates.is_empty() {
             self.candidates_since_ms = now_ms;
@@ -283,7 +291,10 @@ impl Eviction {
         self.iteration.found_bytes += bytes;
         self.candidates.extend(victims.keys);
         self.has_unsorted_candidates = true;
-        if search.pending_shards == 0 {
+        if search.drops_unowned_keys || search.follows_key_drop {
+            self.clear_candidates();
+        }
+        if self.search.pending_shards == 0 {
             self.end_search(now_ms);
         }
     }
@@ -511,6 +522,36 @@ mod tests {
             eviction.is_memory_full()
         };
         assert!(!is_full_at(17, true) && is_full_at(19, true) && !is_full_at(19, false));
+    }
+
+    #[test]
+    fn no_candidates_are_kept_while_another_shard_drops_unowned_keys() {
+        let mut eviction = Eviction::default();
+        let mut count_after_search = |drops_unowned_keys| {
+            eviction.start_search(1, 2, 5, 0);
+            let victim = Victim {
+                score: 0,
+                db: 0,
+                bytes: 1000,
+                version: 1,
+                key: b"key"[..].into(),
+            };
+            let finished = Victims {
+                keys: vec![victim],
+                ..Victims::default()
+            };
+            let dropping = Victims {
+                drops_unowned_keys,
+                ..Victims::default()
+            };
+            eviction.add_candidates(0, finished, 0);
+            eviction.add_candidates(1, dropping, 0);
+            eviction.candidates.len()
+        };
+        assert_eq!(
+            [true, true, false, false].map(&mut count_after_search),
+            [0, 0, 0, 1]
+        );
     }
 
     #[test]
