@@ -4,6 +4,7 @@ split: the longest wait of clients on all six nodes while three become six. drop
 drop each other's keys, and the latency at the old leader meanwhile; the target is a p99 within twice the calm one.
 move: a slot move under load, against Valkey's atomic migration; the targets are a pause of at most 50 ms, other
 clients' p99 within twice the calm one, a copy as fast as Valkey's, and at most 64 MB more at the source.
+order: the longest wait during a backup, whose target is 50 ms, and the cost of ordered-pipelines.
 large-move: the move of one busy key of 500 MB; the targets are at most 64 MB more on each side, and waits of 10 ms.
 forward: the latency of a command at a node of another group, with delayed links. cpu: a leader's CPU per request with
 one group and with four. traffic: bytes between idle groups, read with `ss`.
@@ -27,7 +28,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from . import distance, harness, large_moves, moves, resp, transactions
+from . import distance, harness, large_moves, moves, ordering, resp, transactions
 from .distance import CPUS
 from .harness import RANDOM, Server
 
@@ -341,6 +342,10 @@ def move(options: argparse.Namespace) -> None:
     moves.run(options, lambda stack, size: partitioned(stack, options.quorate, 2, CPUS, size=size))
 
 
+def order(options: argparse.Namespace) -> None:
+    ordering.run(options, lambda stack: partitioned(stack, options.quorate, 3, CPUS), compare)
+
+
 def large_move(options: argparse.Namespace) -> None:
     large_moves.run(options, lambda stack: partitioned(stack, options.quorate, 2, CPUS, size=1))
 
@@ -350,7 +355,8 @@ def cross_slot(options: argparse.Namespace) -> None:
 
 
 PARTS = {"split": split, "drop": drop, "move": move, "forward": forward, "cpu": cpu, "traffic": traffic,
-         "scope": scope, "listeners": listeners, "transactions": cross_slot, "large-move": large_move}
+         "scope": scope, "listeners": listeners, "transactions": cross_slot, "large-move": large_move,
+         "order": order}
 
 
 def main(argv: list[str]) -> int:

@@ -50,6 +50,7 @@ pub struct ClusterSetup {
     pub retires_groups: bool,
     /// `keyspace-scope` is `cluster`, and a client checks the commands that cover all slots.
     pub is_cluster_scope: bool,
+    pub orders_pipelines: bool,
     /// Adds the clients and faults of the module `transactions`. Needs `is_cluster_scope`.
     pub transactions: Option<crate::transactions::TransactionFaults>,
     /// Replaces the random choice of where the faults of slot moves strike.
@@ -324,6 +325,9 @@ impl Cluster {
         }
         if self.setup.is_cluster_scope {
             line += " --keyspace-scope cluster";
+            if self.setup.orders_pipelines {
+                line += " --ordered-pipelines yes";
+            }
         }
         if machine.is_witness {
             line += " --witness yes";

@@ -149,6 +149,7 @@ pub fn plan(seed: u64) -> Plan {
     let mut plan = moving::plan(seed);
     (plan.setup.is_cluster_scope, plan.setup.durability) = (true, "high");
     plan.setup.transactions = Some(TransactionFaults::Anywhere);
+    plan.setup.orders_pipelines = seed % 2 == 1;
     plan
 }
 
