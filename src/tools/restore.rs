@@ -10,11 +10,10 @@ use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
-use crate::data::rdb::{FileReader, Item};
 use crate::net::resp_client::{Endpoint, Reply};
 use crate::storage::archive::GroupFolder;
 use crate::storage::backup_store::{
-    self, BackupMetadata, CUT_FIELD, Location, missing_slots, parse_slots,
+    BackupMetadata, Location, missing_slots, parse_slots, read_cut_id,
 };
 
 use super::archive::restore as from_archive;
@@ -213,7 +212,6 @@ pub fn locate_backups(
             .files
             .iter()
             .any(|(path, _)| read_cut_id(path).is_some())
-        && complete.iter().all(|(path, _)| read_cut_id(path).is_some())
     {
         for (path, _) in newest.files.iter().filter(|file| !complete.contains(file)) {
             let path = path.display();
@@ -246,17 +244,6 @@ pub fn locate_backups(
     // The slots recorded in a file take precedence over its folder's name.
     let part = |(path, slots)| (path, wanted.map_or(SlotSet::all(), |_| slots));
     Ok(newest.files.into_iter().map(part).collect())
-}
-
-/// The value of a group's [`CUT_FIELD`], if its file has one.
-pub fn read_cut_id(path: &Path) -> Option<Vec<u8>> {
-    let mut reader = FileReader::new(backup_store::open(path).ok()?).ok()?;
-    while let Item::Aux(name, value) = reader.next_item().ok()? {
-        if name == CUT_FIELD.as_bytes() {
-            return Some(value.to_vec());
-        }
-    }
-    None
 }
 
 /// Applies the backup's cluster-wide settings and ACL users to the target.

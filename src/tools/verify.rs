@@ -10,7 +10,9 @@ use crate::base::slot_set::SlotSet;
 use crate::data::rdb::{Item, read_value};
 use crate::data::value::EncodingLimits;
 use crate::net::resp::parse_int;
-use crate::storage::backup_store::{SLOTS_FIELD, is_s3_url, missing_slots, parse_slots};
+use crate::storage::backup_store::{
+    SLOTS_FIELD, is_s3_url, missing_slots, parse_slots, read_cut_id,
+};
 
 use super::arguments::Arguments;
 use super::cut::MIXED_CUTS_OMISSION;
@@ -22,7 +24,7 @@ use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::records::{InputRecord, each_record};
 use super::replay::{is_ignored_command, resolve_aof_command};
-use super::restore::{locate_backups, read_cut_id};
+use super::restore::locate_backups;
 use super::{EntryPoint, Tool, manifest};
 
 pub const TOOL: Tool = Tool {

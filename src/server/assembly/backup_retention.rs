@@ -1,7 +1,8 @@
 //! Applies `backup-keep` to a group's scheduled backups.
 //!
-//! A backup of a partitioned cluster counts only once all its groups have written their files. Until then, one more is
-//! kept. Of several that a group writes for the same slots in one period, because other groups were due, the last stays.
+//! The newest complete backup of a partitioned cluster is never removed, so a group prunes again once the others have
+//! written their files. Of several files for the same slots in one period, which a group writes because others were due,
+//! the last stays.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +48,7 @@ impl Retention {
         let mut replaced =
             earlier.map_or(Vec::new(), |last| [last.replaced, vec![last.name]].concat());
         replaced.retain(|earlier| *earlier < name);
-        let kept = plan.keep + replaced.len() + 1;
+        let kept = plan.keep + replaced.len();
         self.last = Some(WrittenBackup {
             name: name.clone(),
             period,

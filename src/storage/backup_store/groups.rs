@@ -10,11 +10,12 @@
 //! the split are retained until both groups have enough newer ones.
 
 use std::cmp::Reverse;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::base::clock;
 use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 use crate::base::slot_set::SlotSet;
+use crate::data::rdb::{FileReader, Item};
 
 use super::file::PARTIAL_SUFFIX;
 use super::{Location, backup_file_name, is_backup_name};
@@ -57,6 +58,17 @@ pub fn missing_slots<'s>(sets: impl IntoIterator<Item = &'s SlotSet>) -> Result<
             false => Err(slots.difference(&missing)),
         }
     })
+}
+
+/// The value of a group's [`CUT_FIELD`], if its file has one.
+pub fn read_cut_id(path: &Path) -> Option<Vec<u8>> {
+    let mut reader = FileReader::new(super::open(path).ok()?).ok()?;
+    while let Item::Aux(name, value) = reader.next_item().ok()? {
+        if name == CUT_FIELD.as_bytes() {
+            return Some(value.to_vec());
+        }
+    }
+    None
 }
 
 /// A file in the backup folder of the group that owns, or used to own, `slots`.
@@ -198,6 +210,7 @@ impl Location {
     }
 
     /// The files of the newest backup that has all slots under one name and is not dated in the future, in slot order.
+    /// `None` also if they lack a [`CUT_FIELD`], and so may be mixed with others.
     ///
     /// # Errors
     /// The location cannot be listed.
@@ -223,7 +236,18 @@ impl Location {
         let newest = all
             .chunk_by(|one, other| one.name == other.name)
             .rfind(is_complete);
-        Ok(newest.map(|files| files.iter().map(locate).collect()))
+        let files = newest.map(|files| Vec::from_iter(files.iter().map(locate)));
+        Ok(files.filter(|files| files.iter().all(|(path, _)| read_cut_id(path).is_some())))
+    }
+
+    /// The name of the backup that retention must spare, because newer ones lack a group.
+    fn spared_name(&self, slots: &SlotSet) -> Option<String> {
+        if slots.is_all() {
+            return None;
+        }
+        // A bucket policy may forbid reading.
+        let files = self.newest_complete_backup(clock::now_ms() / 1000).ok()??;
+        Some(files.first()?.0.file_name()?.to_str()?.into())
     }
 
     /// Whether the group of `slots` writes to this location, but has yet to finish its file `name`.
@@ -235,27 +259,37 @@ impl Location {
         Ok(!files.is_empty() && !files.contains_key(name))
     }
 
+    /// Removes a group's file, unless it is part of the newest complete backup.
+    ///
     /// # Errors
     /// The file exists, and cannot be removed.
     pub fn remove_backup(&self, slots: &SlotSet, name: &str) -> Result<(), String> {
-        self.for_group(slots).remove(name)
+        match self.spared_name(slots).as_deref() == Some(name) {
+            true => Ok(()),
+            false => self.for_group(slots).remove(name),
+        }
     }
 
     /// Applies retention after the group that owns `slots` has written the backup `created`. That group keeps its
     /// newest `count` backups. An older backup of a former group with overlapping slots is removed once each slot in it
-    /// is covered by `count` later backups. Other groups' backups are kept.
+    /// is covered by `count` later backups. Other groups' backups are kept, and so is the newest complete one.
     ///
     /// # Errors
     /// The location cannot be listed, or a backup cannot be removed.
     pub fn prune(&self, slots: &SlotSet, count: usize, created: &str) -> Result<(), String> {
-        self.for_group(slots).retain_newest(count, created)?;
+        let spared = self.spared_name(slots);
+        self.for_group(slots)
+            .retain_newest(count, created, spared.as_deref())?;
         let mut former = self.list_files_for_slots(slots)?;
         former.retain(|backup| {
             let name = backup
                 .name
                 .strip_suffix(PARTIAL_SUFFIX)
                 .unwrap_or(&backup.name);
-            backup.slots != *slots && is_backup_name(name) && name <= created
+            backup.slots != *slots
+                && is_backup_name(name)
+                && name <= created
+                && Some(name) != spared.as_deref()
         });
         let Some(affected) = former
             .iter()

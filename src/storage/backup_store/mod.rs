@@ -54,7 +54,9 @@ use upload::Upload;
 
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
 pub use file::{BackupWriter, FILE_LOCKED_ERROR, FileAccess};
-pub use groups::{CUT_FIELD, MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
+pub use groups::{
+    CUT_FIELD, MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots, read_cut_id,
+};
 pub use metadata::BackupMetadata;
 pub use output::Output;
 pub use upload::abort_open_uploads;
@@ -394,12 +396,17 @@ impl Location {
         copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
     }
 
-    /// Among the backups whose names sort at or before `latest`, deletes all but the newest `count`. Also deletes
-    /// partial files that are older than the retained backups. Later backups and unrelated files are ignored.
+    /// Among the backups whose names sort at or before `latest`, deletes all but the newest `count` and `spared`. Also
+    /// deletes partial files that are older than the retained backups. Later backups and unrelated files are ignored.
     ///
     /// # Errors
     /// A file cannot be deleted.
-    fn retain_newest(&self, count: usize, latest: &str) -> Result<(), String> {
+    fn retain_newest(
+        &self,
+        count: usize,
+        latest: &str,
+        spared: Option<&str>,
+    ) -> Result<(), String> {
         let mut backups = self.list_backups()?;
         backups.retain(|name| name.as_str() <= latest);
         let (expired, retained) = backups.split_at(backups.len().saturating_sub(count));
@@ -415,7 +422,10 @@ impl Location {
         };
         let files = self.list()?;
         let left_over = files.keys().filter(is_left_over);
-        let mut expired = expired.iter().chain(left_over);
+        let mut expired = expired
+            .iter()
+            .filter(|name| Some(&name[..]) != spared)
+            .chain(left_over);
         expired.try_for_each(|name| self.remove(name))
     }
 
@@ -525,8 +535,8 @@ mod tests {
             fs::write(folder.path().join(name), "").unwrap();
         }
         let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
-        location.retain_newest(2, names[3]).unwrap();
-        location.retain_newest(1, names[2]).unwrap();
+        location.retain_newest(2, names[3], None).unwrap();
+        location.retain_newest(1, names[2], None).unwrap();
         let left = names.map(|name| folder.path().join(name).exists());
         assert_eq!(left, [false, false, true, true, true, true, true, true]);
         assert_eq!(location.list_backups().unwrap(), names[2..4]);
@@ -540,7 +550,7 @@ mod tests {
             fs::write(folder.path().join(name), "").unwrap();
         }
         let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
-        location.retain_newest(2, &names[2]).unwrap();
+        location.retain_newest(2, &names[2], None).unwrap();
         assert_eq!(location.list_backups().unwrap(), names[1..]);
     }
 

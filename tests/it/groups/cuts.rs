@@ -11,8 +11,13 @@ use rand::rngs::StdRng;
 use super::moves::{move_slots, two_groups};
 use super::scope::CLUSTER_SCOPE;
 use super::scope_transactions::{GROUPS, crash_during, random_line, three_groups, under_load};
-use super::{await_groups, await_reply, back_up, expect_exit, group_nodes, run_tool};
-use crate::kit::{Cluster, Connection, NodeExit, TEST_TIMEOUT, eventually, program};
+use super::{
+    await_groups, await_log_message, await_reply, back_up, bootstrap_groups, expect_exit,
+    group_nodes, run_tool,
+};
+use crate::kit::{
+    Cluster, Connection, NodeExit, TEST_TIMEOUT, build_clock_shift_library, eventually, program,
+};
 
 const OPEN_ACCOUNTS: &str = "MSET a 0 b 0 c 0 d 0 e 0 f 0 g 0 h 0";
 
@@ -343,4 +348,83 @@ fn a_partial_backup_does_not_wait_for_the_locks_of_a_group_that_is_down() {
         assert!(started.elapsed() < TEST_TIMEOUT);
     }
     check_backup(folder.path(), 0);
+}
+
+#[test]
+fn a_backup_waits_for_the_locks_of_a_decider_that_has_given_its_slots_away() {
+    let (folder, mut cluster) = (
+        tempfile::tempdir().unwrap(),
+        Cluster::on_loopback(4, CLUSTER_SCOPE),
+    );
+    bootstrap_groups(&mut cluster, 4, |node| format!("zone{node}"));
+    let [first, coordinator, decider] =
+        [0, 4096, 12288].map(|group| group_nodes(&cluster, group)[0]);
+    move_slots(&cluster, first, "4096 8191 TO 0");
+    await_reply(&cluster, first, OPEN_ACCOUNTS, "OK");
+    // A large part's lock times out later.
+    let padding = format!("SET {{b}}padding {}", "x".repeat(15 << 20));
+    crash_during(
+        &mut cluster,
+        coordinator,
+        "transaction-decided",
+        &["INCR a", "DECR b", &padding],
+    );
+    move_slots(&cluster, decider, "12288 16383 TO 8192");
+    let args = [
+        "backup",
+        "--from",
+        &cluster.address(first),
+        text(folder.path()),
+    ];
+    expect_exit(&run(&cluster, &args), 0, &[]);
+    check_backup(folder.path(), 0);
+}
+
+#[test]
+fn retention_spares_the_last_complete_backup() {
+    let (folder, mut cluster) = (
+        tempfile::tempdir().unwrap(),
+        Cluster::on_loopback(2, CLUSTER_SCOPE),
+    );
+    let [low, high] = two_groups(&mut cluster);
+    await_reply(&cluster, low, OPEN_ACCOUNTS, "OK");
+    let args = [
+        "backup",
+        "--from",
+        &cluster.address(low),
+        text(folder.path()),
+        "--keep",
+        "1",
+        "--allow-partial",
+    ];
+    for count in [1, 1, 2, 2] {
+        if count == 2 && cluster.is_running(high) {
+            cluster.kill(high);
+        }
+        expect_exit(&run(&cluster, &args), 0, &[]);
+        assert_eq!(backup_names(folder.path(), "0-8191").len(), count);
+    }
+    check_backup(folder.path(), 0);
+}
+
+#[test]
+fn a_clock_that_is_ahead_does_not_date_the_backups_of_other_groups() {
+    let (folder, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let args = [
+        "--backup-dir",
+        text(folder.path()),
+        "--backup-every",
+        "3650d",
+    ];
+    let mut cluster = Cluster::on_loopback(2, &[CLUSTER_SCOPE, &args].concat());
+    let [low, high] = two_groups(&mut cluster);
+    let names = || ["0-8191", "8192-16383"].map(|slots| backup_names(folder.path(), slots));
+    eventually("a backup", || names().iter().all(|names| !names.is_empty()));
+    cluster.stop(high);
+    let library = build_clock_shift_library(scratch.path(), 3650 * 86_400);
+    cluster.start_with_env_var(high, &[], Some(("LD_PRELOAD", text(&library))));
+    await_log_message(&cluster, low, "dated in the future");
+    eventually("the other group's own backup", || {
+        names()[1].last() > names()[0].last()
+    });
 }

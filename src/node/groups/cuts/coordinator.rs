@@ -62,6 +62,15 @@ struct Party {
     recorder: NodeAddress,
 }
 
+/// Who takes part in an attempt.
+struct Attendance {
+    parties: Vec<Party>,
+    /// The ids of the groups with slots that have no leader. The locks that they must decide may never end.
+    down_groups: SlotSet,
+    /// Whether the parties are all groups that have slots.
+    has_all_groups: bool,
+}
+
 pub struct Coordinator<'n> {
     node: &'n LocalNode,
     id: u64,
@@ -164,13 +173,14 @@ impl<'n> Coordinator<'n> {
 
     async fn attempt(&mut self, pause_ms: u64) -> Result<(), Setback> {
         let (id, purpose) = (self.id, self.purpose);
-        let (parties, has_all_groups) = self.find_parties().await?;
-        for party in &parties {
+        let attendance = self.find_parties().await?;
+        let parties = &attendance.parties;
+        for party in parties {
             if !self.recorders.contains(&party.recorder) {
                 self.recorders.push(party.recorder.clone());
             }
         }
-        let reserve = self.call_each(&parties, |_, party| {
+        let reserve = self.call_each(parties, |_, party| {
             (&party.recorder, CutRequest::Reserve { id })
         });
         if reserve
@@ -182,10 +192,7 @@ impl<'n> Coordinator<'n> {
             let reason = "another checkpoint does not end".into();
             return Err(Setback::Wait(CutError::Failed(reason), CUT_RESERVE_WAIT_MS));
         }
-        let ends = match self
-            .pause_and_start(&parties, pause_ms, has_all_groups)
-            .await
-        {
+        let ends = match self.pause_and_start(&attendance, pause_ms).await {
             Ok(ends) => ends,
             Err(reason) => {
                 let resume = CutRequest::Resume { id };
@@ -222,14 +229,15 @@ impl<'n> Coordinator<'n> {
 
     async fn pause_and_start(
         &self,
-        parties: &[Party],
+        attendance: &Attendance,
         pause_ms: u64,
-        has_all_groups: bool,
     ) -> Result<Vec<LogEnd>, String> {
-        let (id, groups) = (
-            self.id,
-            SlotSet::from_slots(parties.iter().map(|party| party.group)),
-        );
+        let Attendance {
+            parties,
+            down_groups,
+            has_all_groups,
+        } = attendance;
+        let (id, groups) = (self.id, SlotSet::all().difference(down_groups));
         // A checkpoint that starts in vain delays the next attempt, so the last two rounds get a quarter of the pause.
         let start_deadline = Deadline::in_ms(pause_ms * 3 / 4);
         let drain = || CutRequest::Drain {
@@ -245,9 +253,11 @@ impl<'n> Coordinator<'n> {
         let ends: Option<Vec<LogEnd>> = ends.iter().map(|end| LogEnd::parse(end)).collect();
         let ends = ends.ok_or("unexpected response")?;
         let missing = missing_slots(ends.iter().map(|end| &end.slots));
-        if !missing.is_ok_and(|missing| missing.is_empty() || !has_all_groups)
-            || ends.iter().any(|end| end.slots.is_empty())
-        {
+        let is_as_expected = |missing: SlotSet| match missing.is_empty() {
+            true => down_groups.is_empty(),
+            false => !has_all_groups,
+        };
+        if !missing.is_ok_and(is_as_expected) || ends.iter().any(|end| end.slots.is_empty()) {
             return Err("slots are changing their owner".into());
         }
         if start_deadline.has_passed() {
@@ -271,19 +281,22 @@ impl<'n> Coordinator<'n> {
         Ok(ends)
     }
 
-    /// Also returns whether the parties are all groups that have slots.
-    async fn find_parties(&self) -> Result<(Vec<Party>, bool), Setback> {
+    async fn find_parties(&self) -> Result<Attendance, Setback> {
         let own_group = self.node.group().id();
         let groups = BTreeSet::from_iter(self.node.map().ids().chain([own_group]));
         let offers = join_all(groups.iter().map(|group| self.collect_offers(*group))).await;
-        let (mut parties, mut has_all_groups, mut lacks_leader) = (Vec::new(), true, false);
+        let (mut parties, mut has_all_groups, mut down_groups) = (Vec::new(), true, Vec::new());
         for (group, offers) in groups.into_iter().zip(offers) {
             let offers = offers.map_err(|error| Setback::Wait(error, 0))?;
             match offers.iter().find(|(_, offer)| offer.is_leader) {
                 None if group == own_group => {
                     return Err(Setback::Wait(CutError::NoLeader, CUT_LEADER_WAIT_MS));
                 }
-                None => (has_all_groups, lacks_leader) = (false, true),
+                None if self.node.map().routed_slots(group).is_empty() => {}
+                None => {
+                    has_all_groups = false;
+                    down_groups.push(group);
+                }
                 Some((_, offer)) if !offer.has_slots => {}
                 Some((leader, _)) => match self.choose_recorder(group, &offers) {
                     Some(recorder) => parties.push(Party {
@@ -298,7 +311,7 @@ impl<'n> Coordinator<'n> {
         let is_complete = match self.group_count {
             Some(count) => parties.len() == usize::from(count),
             None => {
-                !lacks_leader && !self.node.map().has_unmapped_slots()
+                down_groups.is_empty() && !self.node.map().has_unmapped_slots()
                     || self.leader_deadline.has_passed()
             }
         };
@@ -309,7 +322,11 @@ impl<'n> Coordinator<'n> {
                 2 * CUT_LEADER_WAIT_MS,
             ));
         }
-        Ok((parties, has_all_groups))
+        Ok(Attendance {
+            parties,
+            down_groups: SlotSet::from_slots(down_groups),
+            has_all_groups,
+        })
     }
 
     async fn collect_offers(&self, group: u16) -> Result<Vec<(NodeAddress, Offer)>, CutError> {

@@ -17,7 +17,7 @@ const EXPIRED_REASON: &str = "its writes or locks have outlasted the pause";
 
 struct Pause {
     id: u64,
-    /// The groups in the cut. A lock whose decider is not among them may never end, and is ignored.
+    /// The deciders whose locks must end.
     groups: SlotSet,
     /// Keeps new transactions out while it lives.
     _barrier: Rc<()>,

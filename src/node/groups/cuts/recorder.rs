@@ -11,7 +11,9 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
 use crate::base::clock;
-use crate::base::limits::{CUT_CALL_TIMEOUT_MS, CUT_RESERVATION_MS, CUT_TOOL_IDLE_MS};
+use crate::base::limits::{
+    BACKUP_CLOCK_SKEW_S_MAX, CUT_CALL_TIMEOUT_MS, CUT_RESERVATION_MS, CUT_TOOL_IDLE_MS,
+};
 use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
 use crate::command::moves::MOVE_STATE_ID;
@@ -281,6 +283,13 @@ impl Recorder {
             Purpose::Tool(token) => {
                 let tool = self.tools.borrow_mut().remove(&token);
                 tool.ok_or("the tool has disconnected")?.callback.on_done
+            }
+            // Retention would take the name for the present, and remove the backups before it.
+            Purpose::Schedule if started_s > clock::now_ms() / 1000 + BACKUP_CLOCK_SKEW_S_MAX => {
+                tracing::warn!(
+                    "another group has started a backup that is dated in the future: check the clocks"
+                );
+                return Err("the backup is dated in the future".into());
             }
             Purpose::Schedule => {
                 let schedule = self

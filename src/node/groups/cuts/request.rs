@@ -21,7 +21,7 @@ pub enum CutRequest {
     Offer { purpose: Purpose },
     /// Returns whether the checkpoint is ready to start.
     Reserve { id: u64 },
-    /// `groups` has the ids of the groups in the cut.
+    /// `groups` has the ids of the deciders whose locks must end: all but those that are down.
     Drain { id: u64, pause_ms: u64, groups: SlotSet },
     /// Returns a [`LogEnd`].
     Hold { id: u64 },
