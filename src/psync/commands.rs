@@ -127,7 +127,9 @@ pub fn replconf(
             return Some(Ok(Reply::bulk_owned(slots.into_bytes())));
         } else if args.is(index, REPLCONF_CUT_OPTION) {
             if args.is(index + 1, "?") {
-                return Some(Ok(Reply::Int(catalog.supports(Feature::BackupCuts).into())));
+                return Some(Ok(Reply::Int(
+                    (catalog.is_partitioned() && catalog.supports(Feature::BackupCuts)).into(),
+                )));
             }
             let parse = |text: &[u8]| {
                 let (token, count) = str::from_utf8(text).ok()?.split_once(':')?;

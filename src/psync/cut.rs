@@ -3,7 +3,7 @@
 //!
 //! A tool connects to one node of each group, and sends `REPLCONF quorate-cut TOKEN:COUNT` and `SYNC`. The token is
 //! random. The count is 0, except on the last connection, where it is the number of all connections. That node
-//! coordinates. `REPLCONF quorate-cut ?` returns 1 if the node's group supports this.
+//! coordinates. `REPLCONF quorate-cut ?` returns 1 if the cluster is partitioned, and the node's group supports this.
 
 use crate::base::slot_set::SlotSet;
 use crate::storage::checkpoint::CheckpointReader;

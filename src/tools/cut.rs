@@ -10,7 +10,7 @@ use crate::storage::backup_store::missing_slots;
 use super::arguments::Arguments;
 use super::outcome::{ALLOW_PARTIAL, Omissions};
 use super::output::errln;
-use super::snapshot::{SnapshotSource, omit_group};
+use super::snapshot::{Product, SnapshotSource, omit_group};
 
 /// The server has repeated its own attempts before it reports a failure.
 const ATTEMPTS_MAX: u32 = 3;
@@ -72,14 +72,20 @@ pub fn connect<T>(
 fn start_snapshots(sources: &mut [SnapshotSource]) -> Result<(), String> {
     // A group without a quorum cannot take part.
     let mut sources = Vec::from_iter(sources.iter_mut().filter(|source| !source.may_lag));
-    if sources.len() < 2 {
+    // A single group needs a cut too: it may have locks for a group that has given all its slots away.
+    if sources
+        .iter()
+        .all(|source| source.product != Product::Quorate)
+    {
         return Ok(());
     }
     for source in &mut sources {
         if source.link.call(&["REPLCONF", REPLCONF_CUT_OPTION, "?"])? != Reply::Int(1) {
-            errln!(
-                "warning: below cluster version 4, the groups are read one after another, not at one instant"
-            );
+            if !source.group.slots.is_all() {
+                errln!(
+                    "warning: below cluster version 4, the groups are read one after another, not at one instant"
+                );
+            }
             return Ok(());
         }
     }

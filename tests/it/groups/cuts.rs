@@ -352,32 +352,35 @@ fn a_partial_backup_does_not_wait_for_the_locks_of_a_group_that_is_down() {
 
 #[test]
 fn a_backup_waits_for_the_locks_of_a_decider_that_has_given_its_slots_away() {
-    let (folder, mut cluster) = (
-        tempfile::tempdir().unwrap(),
-        Cluster::on_loopback(4, CLUSTER_SCOPE),
-    );
-    bootstrap_groups(&mut cluster, 4, |node| format!("zone{node}"));
-    let [first, coordinator, decider] =
-        [0, 4096, 12288].map(|group| group_nodes(&cluster, group)[0]);
-    move_slots(&cluster, first, "4096 8191 TO 0");
-    await_reply(&cluster, first, OPEN_ACCOUNTS, "OK");
-    // A large part's lock times out later.
-    let padding = format!("SET {{b}}padding {}", "x".repeat(15 << 20));
-    crash_during(
-        &mut cluster,
-        coordinator,
-        "transaction-decided",
-        &["INCR a", "DECR b", &padding],
-    );
-    move_slots(&cluster, decider, "12288 16383 TO 8192");
-    let args = [
-        "backup",
-        "--from",
-        &cluster.address(first),
-        text(folder.path()),
-    ];
-    expect_exit(&run(&cluster, &args), 0, &[]);
-    check_backup(folder.path(), 0);
+    // In the second case, one group is left with all slots.
+    for (slots_to_first, target) in [("4096 8191", 8192), ("4096 12287", 0)] {
+        let (folder, mut cluster) = (
+            tempfile::tempdir().unwrap(),
+            Cluster::on_loopback(4, CLUSTER_SCOPE),
+        );
+        bootstrap_groups(&mut cluster, 4, |node| format!("zone{node}"));
+        let [first, coordinator, decider] =
+            [0, 4096, 12288].map(|group| group_nodes(&cluster, group)[0]);
+        move_slots(&cluster, first, &format!("{slots_to_first} TO 0"));
+        await_reply(&cluster, first, OPEN_ACCOUNTS, "OK");
+        // A large part's lock times out later.
+        let padding = format!("SET {{b}}padding {}", "x".repeat(15 << 20));
+        crash_during(
+            &mut cluster,
+            coordinator,
+            "transaction-decided",
+            &["INCR a", "DECR b", &padding],
+        );
+        move_slots(&cluster, decider, &format!("12288 16383 TO {target}"));
+        let args = [
+            "backup",
+            "--from",
+            &cluster.address(first),
+            text(folder.path()),
+        ];
+        expect_exit(&run(&cluster, &args), 0, &[]);
+        check_backup(folder.path(), 0);
+    }
 }
 
 #[test]
