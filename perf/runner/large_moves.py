@@ -60,7 +60,7 @@ def measure(stack: ExitStack, source: Server, target: Server, kind: str) -> list
     time.sleep(2 * moves.CALM_S)
     load = [[harness.encode(*words) for n in random.sample(range(count), 12) for words in TYPES[kind][1](n)]
             for _ in range(4000)]
-    probes = [(source, ("INCR", moves.MOVED_KEY))]
+    probes: list[tuple[Server, Words]] = [(source, ("INCR", moves.MOVED_KEY))]
     others = ((source, moves.STAYING_KEY), (target, TARGET_KEY))
     probes += [(node, ("GET", key)) for node, key in others] + [(node, ("SET", key, "v")) for node, key in others]
     clients = [moves.start_client(stack, node.port, [[harness.encode(*words)]], moves.PROBE_INTERVAL_S, done)

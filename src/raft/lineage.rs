@@ -122,6 +122,12 @@ impl SplitStep {
     }
 }
 
+/// Whether a serialized membership has a learner.
+pub fn has_learners(stored: &[u8]) -> bool {
+    codec::decode_stored_membership(stored)
+        .is_ok_and(|stored| stored.membership().non_write_voter_ids().next().is_some())
+}
+
 /// Whether a serialized membership marks any nodes as leaving for a new group. A checkpoint must not have such a
 /// membership: a node that installed it would never apply the split entry.
 pub fn is_splitting(stored: &[u8]) -> bool {

@@ -70,7 +70,8 @@ pub use group::{
 };
 pub use lease::SharedLease;
 pub use lineage::{
-    EPOCH_MAX, SplitStep, SplitTarget, display_term, encode_term, epoch_of, group_of, is_splitting,
+    EPOCH_MAX, SplitStep, SplitTarget, display_term, encode_term, epoch_of, group_of, has_learners,
+    is_splitting,
 };
 pub use network::{
     Architecture, CallError, CheckpointProgress, ConnectError, LinkFault, PeerAuthSettings,

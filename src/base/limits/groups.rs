@@ -153,6 +153,17 @@ pub const SPLIT_ADVICE_MEMORY_PERCENT: u64 = 70;
 pub const KEY_DROP_MARGIN_DIVISOR: u64 = 32;
 pub const KEY_DROP_MARGIN_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
+/// What the buffers may take beyond `maxmemory` while a leader sends keys to a learner or another group, before any key is
+/// evicted for them. A small limit allows only this share of itself.
+pub const TRANSFER_MARGIN_BYTES_MAX: u64 = 32 * 1024 * 1024;
+pub const TRANSFER_MARGIN_DIVISOR: u64 = 4;
+
+/// How long that margin outlasts the transfer, whose buffers are not freed at once.
+pub const TRANSFER_MARGIN_MS: u64 = 3000;
+
+/// A move must leave this share of its target's `maxmemory` free, for the pieces in the log and the growth of tables.
+pub const MOVE_HEADROOM_DIVISOR: u64 = 16;
+
 /// The default of `slot-move-pause-max`. With the commits around it, it stays below the default `no-quorum-timeout`.
 pub const MOVE_PAUSE_MS_DEFAULT: u64 = 1000;
 

@@ -41,8 +41,8 @@ pub enum LeaderRequest {
     Reports,
     /// Asks for the bytes that the group can add.
     Room,
-    /// Asks for the bytes that the group's keys take. Needs cluster version 4.
-    DataBytes,
+    /// Asks for the bytes of the keys that the group may evict. Needs cluster version 4.
+    EvictableBytes,
     /// Asks for the bytes in `slots`, or for those of all the group's data if they are well below `free`.
     Weigh { slots: SlotSet, free: u64 },
     /// Asks for the bytes in each slot.
@@ -64,7 +64,7 @@ impl LeaderRequest {
         Some(match *name {
             b"reports" => LeaderRequest::Reports,
             b"room" => LeaderRequest::Room,
-            b"data" => LeaderRequest::DataBytes,
+            b"evictable" => LeaderRequest::EvictableBytes,
             b"weigh" => LeaderRequest::Weigh {
                 slots: next(rest)?,
                 free: next(rest)?,
@@ -100,7 +100,7 @@ impl From<LeaderRequest> for Request {
         let arguments = match request {
             LeaderRequest::Reports => words("reports", &[]),
             LeaderRequest::Room => words("room", &[]),
-            LeaderRequest::DataBytes => words("data", &[]),
+            LeaderRequest::EvictableBytes => words("evictable", &[]),
             LeaderRequest::Weigh { slots, free } => words("weigh", &[&slots, &free]),
             LeaderRequest::Sizes => words("sizes", &[]),
             LeaderRequest::Resolved(id) => words("resolved", &[&u128::from_le_bytes(id)]),

@@ -50,6 +50,7 @@ struct NodeTotals {
 struct CoreReport {
     keys: u64,
     bytes: u64,
+    volatile_bytes: u64,
     range_prefix_bits_min: u8,
     /// Features of kind [`SplitImpact::PerGroup`] that stay in use without further commands, such as blocked clients.
     features_in_use: Vec<&'static str>,
@@ -136,6 +137,20 @@ impl PartitioningStats {
         let state = totals.core(core);
         (state.keys, state.bytes) = (keys, bytes);
         state.range_prefix_bits_min = range_prefix_bits_min;
+    }
+
+    pub fn set_volatile_bytes(&self, core: usize, bytes: u64) {
+        self.0.lock().core(core).volatile_bytes = bytes;
+    }
+
+    /// The bytes of the keys with an expiry, estimated from their share of each database's keys.
+    pub fn volatile_bytes(&self) -> u64 {
+        self.0
+            .lock()
+            .cores
+            .iter()
+            .map(|core| core.volatile_bytes)
+            .sum()
     }
 
     /// The largest [`Keyspace::range_prefix_bits_min`](crate::data::keyspace::Keyspace::range_prefix_bits_min) of any

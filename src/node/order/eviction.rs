@@ -24,8 +24,10 @@ mod shares;
 
 use crate::base::limits::{
     ENTRY_BYTES_SOFT, EVICTION_CANDIDATE_TTL_MS, EVICTION_HOLD_MS_MAX, EVICTION_RETRY_MS,
-    FRAGMENTATION_IGNORED_BYTES_MIN,
+    FRAGMENTATION_IGNORED_BYTES_MIN, MOVE_HEADROOM_DIVISOR, TRANSFER_MARGIN_BYTES_MAX,
+    TRANSFER_MARGIN_DIVISOR, TRANSFER_MARGIN_MS,
 };
+use crate::base::retry::Deadline;
 use crate::base::slot::slot_of;
 use crate::command::{EVICT_ID, mutation};
 use crate::data::keyspace::{Victim, VictimSearch, Victims};
@@ -63,8 +65,11 @@ const EVICTION_PER_ENTRY_DIVISOR: u64 = 64;
 #[derive(Debug, Default)]
 pub struct Eviction {
     usage: MemoryUsage,
-    /// The memory limit in bytes; 0 means no limit.
+    /// The memory limit in bytes, including the margin of a transfer; 0 means no limit.
     limit_bytes: u64,
+    limit_without_margin_bytes: u64,
+    /// Until then the leader may have buffers for a transfer of keys, which must not displace any.
+    transfer_deadline: Option<Deadline>,
     /// The `maxmemory-policy` allows eviction.
     is_eviction_allowed: bool,
     /// Eviction candidates. Once sorted, the next one to evict is last.
@@ -167,9 +172,20 @@ impl Eviction {
         is_over && (!self.is_eviction_allowed || self.is_out_of_evictable_keys)
     }
 
-    /// The bytes that can be added before the limit is reached; `None` without a limit.
+    /// The bytes that a move may add; `None` without a limit.
     pub fn free_bytes(&self) -> Option<u64> {
-        (self.limit_bytes > 0).then(|| self.limit_bytes.saturating_sub(self.usage.bytes()))
+        let limit = self.limit_without_margin_bytes;
+        (limit > 0)
+            .then(|| (limit - limit / MOVE_HEADROOM_DIVISOR).saturating_sub(self.usage.bytes()))
+    }
+
+    fn update_limit(&mut self) {
+        self.transfer_deadline
+            .take_if(|deadline| deadline.has_passed());
+        let limit = self.limit_without_margin_bytes;
+        let margin = (limit / TRANSFER_MARGIN_DIVISOR).min(TRANSFER_MARGIN_BYTES_MAX);
+        let has_margin = self.is_eviction_allowed && self.transfer_deadline.is_some();
+        self.limit_bytes = limit.saturating_add(if has_margin { margin } else { 0 });
     }
 
     /// Whether an entry may be due even without new writes: for evictions, or for the writes that wait for them.
@@ -373,7 +389,16 @@ impl Sequencer {
 
     /// Sets the memory limit; 0 means none.
     pub fn set_memory_limit(&self, bytes: u64) {
-        self.eviction().limit_bytes = bytes;
+        let mut eviction = self.eviction();
+        eviction.limit_without_margin_bytes = bytes;
+        eviction.update_limit();
+    }
+
+    /// Evicts no keys for the buffers of a transfer, for a few seconds.
+    pub fn allow_transfer_margin(&self) {
+        let mut eviction = self.eviction();
+        eviction.transfer_deadline = Some(Deadline::in_ms(TRANSFER_MARGIN_MS));
+        eviction.update_limit();
     }
 
     /// Sets whether the `maxmemory-policy` allows eviction.
@@ -391,7 +416,7 @@ impl Sequencer {
         self.eviction().usage.bytes()
     }
 
-    /// The bytes that can be added before `maxmemory` is reached; `None` without a limit.
+    /// The bytes that a move may add below `maxmemory`; `None` without a limit.
     pub fn free_memory_bytes(&self) -> Option<u64> {
         self.eviction().free_bytes()
     }

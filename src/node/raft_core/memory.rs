@@ -5,7 +5,8 @@
 //! here. The leader decides whether memory is full, and followers learn that from the catalog.
 //!
 //! After a split or a move, a group stores keys that it is about to drop. Until then the limit is at least the usage
-//! with which that state began, so that those keys displace none of the group's own.
+//! with which that state began, so that those keys displace none of the group's own. Nor do the buffers with
+//! which a leader sends keys to a learner or another group: it evicts only beyond a margin meanwhile.
 
 use std::cell::Cell;
 
@@ -17,6 +18,7 @@ use crate::base::limits::{
 };
 use crate::catalog::{Catalog, CatalogChange};
 use crate::node::raft_status::RaftRole;
+use crate::raft::{GroupState, MemberState};
 use crate::rt::{self, memory};
 
 use super::RaftCore;
@@ -49,6 +51,20 @@ impl MemoryLimits {
     pub fn limit(&self) -> (u64, u64) {
         self.effective_limit.get()
     }
+}
+
+/// Whether this node leads, and copies slots to another group or brings a learner up to its last checkpoint.
+fn is_sending_keys(state: &GroupState, catalog: &Catalog) -> bool {
+    let is_catching_up = |peer: &MemberState| {
+        !peer.is_voter
+            && peer.is_reachable
+            && peer.matched_index < state.checkpoint_index.or(Some(0))
+    };
+    state.leader == Some(state.node_id)
+        && (catalog
+            .outgoing_move()
+            .is_some_and(|outgoing| outgoing.phase.is_undecided())
+            || state.members.iter().any(is_catching_up))
 }
 
 impl RaftCore {
@@ -113,6 +129,9 @@ impl RaftCore {
         self.memory_limits.effective_limit.set(smallest);
         if let Some(catalog) = catalog {
             self.update_key_drop_limit(catalog, smallest.0);
+            if is_sending_keys(&state, catalog) {
+                self.sequencer.allow_transfer_margin();
+            }
         }
         let raised = self.memory_limits.key_drop_limit_bytes.get();
         self.sequencer.set_memory_limit(match smallest.0 {

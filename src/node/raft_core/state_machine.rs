@@ -23,7 +23,9 @@ use crate::node::groups::cuts::CheckpointGate;
 use crate::node::groups::{GROUP_MAP_KEY, load_stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::ReplicationStreams;
-use crate::raft::{Applier, CheckpointChunks, CheckpointMeta, SplitStep, is_splitting};
+use crate::raft::{
+    Applier, CheckpointChunks, CheckpointMeta, SplitStep, has_learners, is_splitting,
+};
 use crate::rt::{CoreInstant, net};
 use crate::storage::checkpoint::{CheckpointPosition, Store, VERIFICATION_FAILED, Writer};
 use crate::storage::log::meta::MetaStore;
@@ -472,6 +474,10 @@ impl Applier for StateMachine {
     fn on_internal_entry(&self, position: Position, membership: Option<Bytes>) {
         self.advance_applied(position.index);
         if let Some(membership) = membership {
+            // A new learner's transfer has begun, and the next tick would be too late for its buffers.
+            if has_learners(&membership) {
+                self.sequencer.allow_transfer_margin();
+            }
             *self.membership.borrow_mut() = membership;
         }
         self.sequencer.on_empty_entry(position);

@@ -64,6 +64,10 @@ impl Engine {
             let bytes = databases().map(|db| self.memory.database_bytes(db)).sum();
             let prefix_bits_min = shard.keyspace().range_prefix_bits_min();
             usage.set_shard_size(self.core, keys, bytes, prefix_bits_min);
+            let volatile_bytes = databases().filter(|db| db.volatile_keys() > 0).map(|db| {
+                self.memory.database_bytes(db) / db.len() as u64 * db.volatile_keys() as u64
+            });
+            usage.set_volatile_bytes(self.core, volatile_bytes.sum());
         }
     }
 

@@ -63,7 +63,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         );
     let before = groups.clone();
     let moves = plan::plan(&mut groups, drained.transpose()?);
-    let shortages = find_shortages(&server, &moves, drained_id.is_some())?;
+    let shortages = find_shortages(&server, &moves, drained_id)?;
     print_plan(&before, &groups, &moves);
     shortages.iter().for_each(|shortage| outln!("{shortage}"));
     if !moves.is_empty() && !arguments.has("--yes") {
@@ -191,7 +191,7 @@ fn measure_groups(server: &Endpoint) -> Result<Vec<GroupLoad>, String> {
 fn find_shortages(
     server: &Endpoint,
     moves: &[PlannedMove],
-    is_drain: bool,
+    drained: Option<u64>,
 ) -> Result<Vec<Shortage>, String> {
     let mut incoming = BTreeMap::<u16, u64>::new();
     for planned in moves {
@@ -199,27 +199,42 @@ fn find_shortages(
     }
     let mut shortages = Vec::new();
     for (group, bytes) in incoming {
-        let capacity =
-            retry(
-                || match call(server, &["RAFT", "MOVE", "CAPACITY", &group.to_string()]) {
-                    // Below cluster version 4 it is unknown, and `RAFT MOVE` refuses what does not fit.
-                    Err(reason) if reason.contains(": ERR ") => Ok(Reply::Nil),
-                    result => result,
-                },
-            )?;
+        let capacity = fetch_capacity(server, group.into())?;
         let free = number(&capacity, "free_bytes").map_or(u64::MAX, |free| free as u64);
         if bytes > free {
             let evictable = number(&capacity, "evictable_bytes").unwrap_or(0) as u64;
             let policy = text(&capacity, "policy");
+            // Keys without an expiry must all fit, or the drain would evict keys and then fail.
+            let lasting_bytes = match drained.filter(|_| policy.starts_with("volatile-")) {
+                Some(source) => {
+                    let volatile =
+                        number(&fetch_capacity(server, source)?, "evictable_bytes").unwrap_or(0);
+                    let total: u64 = moves.iter().map(|planned| planned.bytes).sum();
+                    (bytes as f64 * (1.0 - volatile as f64 / total as f64)) as u64
+                }
+                None => 0,
+            };
+            let evicts =
+                drained.is_some() && policy != "noeviction" && lasting_bytes <= free + evictable;
             shortages.push(Shortage {
                 group,
                 missing_bytes: bytes - free,
                 capacity_bytes: free + evictable,
-                policy: (is_drain && policy != "noeviction").then(|| policy.into()),
+                policy: evicts.then(|| policy.into()),
             });
         }
     }
     Ok(shortages)
+}
+
+/// Nil below cluster version 4, where `RAFT MOVE` refuses what does not fit.
+fn fetch_capacity(server: &Endpoint, group: u64) -> Result<Reply, String> {
+    retry(
+        || match call(server, &["RAFT", "MOVE", "CAPACITY", &group.to_string()]) {
+            Err(reason) if reason.contains(": ERR ") => Ok(Reply::Nil),
+            result => result,
+        },
+    )
 }
 
 fn run_move(server: &Endpoint, planned: &PlannedMove, may_evict: bool) -> Result<(), String> {

@@ -2,7 +2,9 @@
 
 use super::moves::{move_slots, two_groups};
 use super::scaling::rebalance;
-use super::{await_groups, await_reply, dbsize, expect_exit, expect_replies, split_command};
+use super::{
+    await_groups, await_reply, dbsize, expect_exit, expect_replies, split_command, split_off,
+};
 use crate::kit::{Cluster, Connection, eventually};
 
 /// Sends `line(n)` for each `n` below `count`, in short pipelines.
@@ -151,4 +153,42 @@ fn a_full_cache_is_drained_by_its_policy_after_the_plan_has_said_so() {
         .map(|reply| reply.int())
         .sum();
     assert!(kept >= 95, "{kept} of the 100 hot keys are left");
+}
+
+#[test]
+fn a_full_cache_evicts_nothing_for_a_learner_or_for_slots_that_leave() {
+    let mut cluster =
+        Cluster::on_loopback(2, &["--maxmemory-policy", "allkeys-lru"]).with_cores(&[4, 1]);
+    cluster.bootstrap(1);
+    let value = "v".repeat(2000);
+    run_all(&mut cluster.connect(0), 30_000, |n| {
+        format!("SET key:{n} {value}")
+    });
+    limit_memory(&cluster, 0, 2);
+    split_off(&mut cluster, 1..2, 16000);
+    assert_eq!(evicted_keys(&cluster, 0), 0);
+    limit_memory(&cluster, 0, 1);
+    move_slots(&cluster, 0, "0 8191 TO 16000");
+    assert_eq!(evicted_keys(&cluster, 0), 0);
+}
+
+#[test]
+fn a_drain_evicts_nothing_if_the_keys_without_an_expiry_do_not_fit() {
+    let mut cluster = Cluster::on_loopback(2, &["--maxmemory-policy", "volatile-lru"]);
+    let [low, _] = two_groups(&mut cluster);
+    let value = "v".repeat(2000);
+    run_all(&mut cluster.connect(low), 24_000, |n| {
+        format!(
+            "SET key:{n} {value} {}",
+            if n % 10 == 0 { "EX 9999" } else { "NX" }
+        )
+    });
+    limit_memory(&cluster, low, 8);
+    expect_exit(
+        &rebalance(&cluster, "--drain 8192 --yes"),
+        1,
+        &["group 0 lacks", "has no memory"],
+    );
+    assert_eq!(evicted_keys(&cluster, low), 0);
+    expect_replies(&mut cluster.connect(low), &[("SET {b}more 1", "OK")]);
 }

@@ -151,7 +151,13 @@ impl Moves {
                     .free_memory_bytes()
                     .unwrap_or(u64::MAX),
             )),
-            LeaderRequest::DataBytes => Ok(text_reply(self.node.usage().size().1)),
+            LeaderRequest::EvictableBytes => {
+                Ok(text_reply(match self.node.catalog().eviction().policy {
+                    None => 0,
+                    Some(policy) if policy.volatile => self.node.usage().volatile_bytes(),
+                    Some(_) => self.node.usage().size().1,
+                }))
+            }
             LeaderRequest::Weigh { slots, free } => {
                 let (_, total) = self.node.usage().size();
                 self.await_current_catalog().await?;

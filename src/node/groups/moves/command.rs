@@ -245,16 +245,13 @@ impl MoveCommands {
         parse_reply(&self.leader_calls.call_group(group, &request).await?)
     }
 
-    /// The most bytes that `group` can free by eviction.
+    /// An estimate of the bytes that `group` can free by eviction.
     async fn fetch_evictable_bytes(&self, group: u16) -> MoveResult<u64> {
         let catalog = self.node.catalog();
         if !catalog.supports(Feature::EvictingMoves) {
             return invalid("EVICT and CAPACITY need cluster version 4");
         }
-        if catalog.eviction().policy.is_none() {
-            return Ok(0);
-        }
-        let request = Request::from(LeaderRequest::DataBytes);
+        let request = Request::from(LeaderRequest::EvictableBytes);
         parse_reply(&self.leader_calls.call_group(group, &request).await?)
     }
 
