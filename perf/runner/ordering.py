@@ -50,7 +50,7 @@ def backups(options: argparse.Namespace, node: Server) -> None:
         start = time.monotonic()
         with tempfile.TemporaryDirectory() as folder:
             command = [options.quorate, "backup", "--from", f"127.0.0.1:{node.port}", folder]
-            subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+            subprocess.run(command, check=True, capture_output=True)
         durations_s.append(time.monotonic() - start)
 
     rounds = [(longest_waits_ms(node, back_up), longest_waits_ms(node, lambda: time.sleep(durations_s[-1])))
