@@ -65,9 +65,11 @@ const EVICTION_PER_ENTRY_DIVISOR: u64 = 64;
 #[derive(Debug, Default)]
 pub struct Eviction {
     usage: MemoryUsage,
-    /// The memory limit in bytes, including the margin of a transfer; 0 means no limit.
+    /// The enforced limit in bytes; 0 means no limit. The next three fields determine it.
     limit_bytes: u64,
-    limit_without_margin_bytes: u64,
+    maxmemory_bytes: u64,
+    /// The lowest limit while the group has keys to drop, and otherwise 0.
+    key_drop_limit_bytes: u64,
     /// Until then the leader may have buffers for a transfer of keys, which must not displace any.
     transfer_deadline: Option<Deadline>,
     /// The `maxmemory-policy` allows eviction.
@@ -174,7 +176,7 @@ impl Eviction {
 
     /// The bytes that a move may add; `None` without a limit.
     pub fn free_bytes(&self) -> Option<u64> {
-        let limit = self.limit_without_margin_bytes;
+        let limit = self.maxmemory_bytes;
         (limit > 0)
             .then(|| (limit - limit / MOVE_HEADROOM_DIVISOR).saturating_sub(self.usage.bytes()))
     }
@@ -182,10 +184,14 @@ impl Eviction {
     fn update_limit(&mut self) {
         self.transfer_deadline
             .take_if(|deadline| deadline.has_passed());
-        let limit = self.limit_without_margin_bytes;
+        let limit = self.maxmemory_bytes;
         let margin = (limit / TRANSFER_MARGIN_DIVISOR).min(TRANSFER_MARGIN_BYTES_MAX);
         let has_margin = self.is_eviction_allowed && self.transfer_deadline.is_some();
-        self.limit_bytes = limit.saturating_add(if has_margin { margin } else { 0 });
+        let raised = limit.saturating_add(if has_margin { margin } else { 0 });
+        self.limit_bytes = match limit {
+            0 => 0,
+            _ => raised.max(self.key_drop_limit_bytes),
+        };
     }
 
     /// Whether an entry may be due even without new writes: for evictions, or for the writes that wait for them.
@@ -390,7 +396,14 @@ impl Sequencer {
     /// Sets the memory limit; 0 means none.
     pub fn set_memory_limit(&self, bytes: u64) {
         let mut eviction = self.eviction();
-        eviction.limit_without_margin_bytes = bytes;
+        eviction.maxmemory_bytes = bytes;
+        eviction.update_limit();
+    }
+
+    /// Raises the enforced limit to at least `bytes`. That gives a move no more room.
+    pub fn set_key_drop_limit(&self, bytes: u64) {
+        let mut eviction = self.eviction();
+        eviction.key_drop_limit_bytes = bytes;
         eviction.update_limit();
     }
 

@@ -134,10 +134,8 @@ impl RaftCore {
             }
         }
         let raised = self.memory_limits.key_drop_limit_bytes.get();
-        self.sequencer.set_memory_limit(match smallest.0 {
-            0 => 0,
-            bytes => bytes.max(raised.unwrap_or(0)),
-        });
+        self.sequencer.set_key_drop_limit(raised.unwrap_or(0));
+        self.sequencer.set_memory_limit(smallest.0);
     }
 
     fn update_key_drop_limit(&self, catalog: &Catalog, limit_bytes: u64) {
