@@ -1,4 +1,4 @@
-use crate::catalog::{Attempt, Catalog};
+use crate::catalog::{Attempt, Catalog, CatalogChange};
 use crate::command::golden::Fixture;
 use crate::command::{EXEC_ID, by_id, mutation, resolve};
 use crate::net::resp::{Args, OwnedArgs, Span};
@@ -190,6 +190,10 @@ fn a_group_whose_functions_are_not_the_coordinators_has_the_attempt_repeated() {
         (8192, DECIDE_ID, "a", "*1\r\n:2\r\n"),
     ] {
         let (mut fixture, call) = (group(group_id), encode(&format!("FCALL f 1 {key}")));
+        let mut catalog = Catalog::clone(&fixture.catalog);
+        let upgrade = CatalogChange::default().with_version(version::FOURTH);
+        catalog.apply_change(upgrade).unwrap();
+        fixture.catalog = catalog.into();
         let division = Division::new(&call, &|_| group_id, group_id).unwrap();
         let fingerprint = division.parts[&group_id].script_fingerprint(&coordinator.catalog);
         let head = StepHead::encode(&attempt(1, 0), fingerprint, &[]);

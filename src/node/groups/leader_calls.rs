@@ -126,10 +126,10 @@ impl Request {
         }
     }
 
-    /// A step of a move that depends on another group's log up to `cause`.
-    pub fn after(step: MoveStep, cause: Option<GroupPosition>) -> Request {
+    /// A step of a move that depends on other groups' logs up to `causes`.
+    pub fn after(step: MoveStep, causes: &[GroupPosition]) -> Request {
         let mut request = Request::from(step);
-        request.arguments.push(GroupPosition::encode_list(&cause));
+        request.arguments.push(GroupPosition::encode_list(causes));
         request
     }
 

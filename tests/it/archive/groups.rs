@@ -136,6 +136,29 @@ fn no_skew_divides_a_transaction_or_a_move() {
 }
 
 #[test]
+fn no_skew_divides_a_transaction_whose_decider_is_retired() {
+    let archive = Archive::new();
+    let mut cluster = Cluster::on_loopback(3, &archive.args());
+    cluster.start(0, &["--keyspace-scope", "cluster"]);
+    await_reply(&cluster, 0, "MSET a 0 b 0", "OK");
+    split_off(&mut cluster, 1..2, 12000);
+    split_off(&mut cluster, 2..3, 8192);
+    archive.catch_up(3);
+    cluster.stop(0);
+    let library = build_clock_shift_library(archive.scratch.path(), 3600);
+    cluster.start_with_env_var(0, &[], Some(("LD_PRELOAD", library.to_str().unwrap())));
+    await_groups(&cluster, 3);
+    assert_eq!(cluster.connect(0).run("MSET a 1 b 1"), ok());
+    move_slots(&cluster, 0, "12000 16383 TO 8192");
+    archive.catch_up(3);
+    await_reply(&cluster, 0, "RAFT RETIRE 12000", "OK");
+    cluster.kill(1);
+    let until = format!("--until {}", quiet_point());
+    archive.catch_up(2);
+    archive.expect_refusal(&until, &["no archived group has slots 12000-16383"]);
+}
+
+#[test]
 fn a_transaction_whose_first_part_is_not_archived_is_left_out() {
     let archive = Archive::new();
     let mut cluster = start_with_keys(&archive);

@@ -122,7 +122,10 @@ impl<'m> Task<'m> {
             MoveAction::LogInTarget(target, step) => {
                 node.check_still_leader(self.term)?;
                 rt::failpoint("move-decided");
-                let request = Request::after(step, Some(node.applied_position()));
+                // The target inherits this group's causes, which a restore would miss once this group is retired.
+                let (catalog, own) = (node.catalog(), node.applied_position());
+                let inherited = catalog.causes().filter(|cause| cause.group != target);
+                let request = Request::after(step, &Vec::from_iter(inherited.chain([own])));
                 let reply = moves.leader_calls.call_leader(target, &request).await?;
                 MoveEvent::Logged(LoggedState::from_reply(reply)?)
             }
@@ -160,7 +163,8 @@ impl<'m> Task<'m> {
             MoveStep::Finish { .. } => {
                 if let Some(target) = moves.node.catalog().outgoing_move().map(|one| one.target) {
                     let claim = moves.leader_calls.fetch_position(target).await?;
-                    return run_move_step(&moves.node, Request::after(step, claim)).await;
+                    return run_move_step(&moves.node, Request::after(step, claim.as_slice()))
+                        .await;
                 }
             }
             _ => {}
