@@ -76,17 +76,22 @@ impl Retention {
         else {
             return Ok(None);
         };
+        // A folder that a move has just created looks unshared, but the last complete backup is then still an older one.
+        let mut is_incomplete = root
+            .spared_name(&last.slots)
+            .is_some_and(|spared| spared < last.name);
         for slots in last
             .awaited
             .iter()
             .flatten()
             .filter(|slots| **slots != last.slots)
         {
-            if root.awaits_file(slots, &last.name)? {
-                return Ok(Some(
-                    (last.written_at.elapsed() / 2).clamp(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX),
-                ));
-            }
+            is_incomplete |= root.awaits_file(slots, &last.name)?;
+        }
+        if is_incomplete {
+            return Ok(Some(
+                (last.written_at.elapsed() / 2).clamp(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX),
+            ));
         }
         last.awaited = None;
         for name in std::mem::take(&mut last.replaced) {

@@ -241,7 +241,7 @@ impl Location {
     }
 
     /// The name of the backup that retention must spare, because newer ones lack a group.
-    fn spared_name(&self, slots: &SlotSet) -> Option<String> {
+    pub fn spared_name(&self, slots: &SlotSet) -> Option<String> {
         if slots.is_all() {
             return None;
         }

@@ -171,8 +171,9 @@ impl Recorder {
             }),
             Purpose::Schedule => self.schedule.get().and_then(|schedule| schedule.is_due()),
         };
-        let has_data =
-            !self.node.group().is_witness() && !self.node.rpc().sequencer.is_quarantined();
+        let has_data = !self.node.is_bootstrapping()
+            && !self.node.group().is_witness()
+            && !self.node.rpc().sequencer.is_quarantined();
         match is_due.filter(|_| has_data) {
             None => Interest::None,
             Some(false) => Interest::Willing,
