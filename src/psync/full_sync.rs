@@ -257,6 +257,14 @@ impl SnapshotJob {
                 "the group was split meanwhile, or slots have moved: its slots were {before}, and are {after}"
             )));
         }
+        // A file with all slots has no cut id by which a restore could tell that it was taken without the other groups.
+        if matches!(self.destination, Destination::Backup)
+            && self.slots.is_all()
+            && catalog.locked_slots().is_some()
+        {
+            let reason = "a transaction waits for a group that has given its slots away";
+            return Err(Fatal::Setup(reason.into()));
+        }
         // A replica may get an incomplete snapshot: the keys still loading from the `REPLICAOF` source follow in its
         // command stream.
         if !matches!(self.destination, Destination::Replica { .. }) {
@@ -289,5 +297,45 @@ fn backup_metadata(catalog: &Catalog) -> BackupMetadata {
     BackupMetadata {
         users: users.collect(),
         settings: settings.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{Attempt, CatalogChange, Lock};
+    use crate::command::cross_group::PREPARE_ID;
+    use crate::command::mutation;
+
+    #[test]
+    fn a_backup_of_all_slots_fails_while_one_is_locked() {
+        let is_written = |catalog: &Catalog| {
+            let mut writer =
+                FileWriter::new(RdbFormat::ForServer(TargetServer::Lossless), false, &[]);
+            let job = SnapshotJob::new(Destination::Backup, TargetServer::Lossless, catalog);
+            job.write_catalog(catalog, &mut writer).is_ok()
+        };
+        let (mut catalog, mut command) = (Catalog::default(), Vec::new());
+        assert!(is_written(&catalog));
+        mutation::write_slices(&mut command, PREPARE_ID, mutation::NO_SINGLE_SLOT, 0, &[]);
+        let lock = Lock {
+            locked_ms: 0,
+            attempt: Attempt {
+                id: [1; 16],
+                epoch: 0,
+                timeout_ms: 1000,
+                is_resp3: false,
+                is_only_if_absent: false,
+                participants: vec![0],
+                decider: 8192,
+            },
+            slots: SlotSet::from_slots([7]),
+            command: &command,
+            script_rows: &[],
+        };
+        catalog
+            .apply_change(CatalogChange::add_lock(&lock))
+            .unwrap();
+        assert!(!is_written(&catalog));
     }
 }
