@@ -20,3 +20,7 @@ const fn version_number(version: &str) -> u32 {
 }
 
 const _: () = assert!(version_number("7.12.3") == 0x07_0c_03);
+
+/// The names of the Redis modules whose data types are built in here. Clients detect the types by these names.
+pub const JSON_MODULE: &str = "ReJSON";
+pub const BLOOM_MODULE: &str = "bf";

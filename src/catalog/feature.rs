@@ -90,6 +90,8 @@ pub enum Feature {
     EvictingMoves,
     /// A slot move sends large values in patches, and the keys' access clocks.
     MovePatches,
+    /// JSON documents and Bloom filters, which `RESTORE` and a source's snapshot can bring without their commands.
+    ModuleTypes,
 }
 
 impl Feature {
@@ -131,6 +133,7 @@ impl Feature {
             | Feature::MoveConnection
             | Feature::EvictingMoves
             | Feature::MovePatches
+            | Feature::ModuleTypes
             | Feature::ReadLease
             | Feature::ParallelConfirmation
             | Feature::SyncNotices

@@ -29,7 +29,7 @@ const WRITE_PLACEHOLDER_ID: u16 = 760;
 const READ_PLACEHOLDER_ID: u16 = 761;
 
 /// The id of the first custom command.
-pub(super) const FIRST_ID: u16 = 800;
+pub(super) const FIRST_ID: u16 = 896;
 
 /// The maximum number of custom commands, since ACL permissions cover only ids below `COMMAND_IDS_MAX`.
 const CUSTOM_COMMANDS_MAX: usize = COMMAND_IDS_MAX - FIRST_ID as usize;

@@ -3,6 +3,7 @@
 //! The replies depend only on the arguments. Unlike Redis, they omit a command's change history and the notes on key
 //! specifications.
 
+use crate::base::compat::{BLOOM_MODULE, JSON_MODULE};
 use crate::base::glob;
 use crate::catalog::{Feature, version};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -297,16 +298,20 @@ fn docs_by_name(specs: impl Iterator<Item = &'static Spec>, version: u16) -> Rep
 
 fn docs_reply(spec: &'static Spec, version: u16) -> Reply<'static> {
     let docs = Docs::for_version(spec, version);
+    let module = module_name(spec.group);
     let mut map = vec![
         bulk("summary"),
         bulk(docs.summary),
         bulk("since"),
         bulk(spec.since),
         bulk("group"),
-        bulk(group_name(spec.group)),
+        bulk(module.map_or(group_name(spec.group), |_| "module")),
         bulk("complexity"),
         bulk(docs.complexity),
     ];
+    if let Some(module) = module {
+        map.extend([bulk("module"), bulk(module)]);
+    }
     if let Some((since, instead)) = deprecation(spec, version) {
         let flags = Reply::Set(vec![Reply::Simple("deprecated")]);
         map.extend([bulk("doc_flags"), flags]);
@@ -346,6 +351,17 @@ pub(super) fn group_name(group: Group) -> &'static str {
         Group::Geo => "geo",
         Group::Stream => "stream",
         Group::Bitmap => "bitmap",
+        Group::Json => "json",
+        Group::Bloom => "bloom",
+    }
+}
+
+/// The name of the module that has a group's commands in Redis.
+fn module_name(group: Group) -> Option<&'static str> {
+    match group {
+        Group::Json => Some(JSON_MODULE),
+        Group::Bloom => Some(BLOOM_MODULE),
+        _ => None,
     }
 }
 
@@ -353,7 +369,9 @@ pub(super) fn group_name(group: Group) -> &'static str {
 fn list_reply(args: Args<'_>, version: u16, renames: Renames<'_>) -> Result<Reply<'static>, Error> {
     let filter: Box<dyn Fn(&Spec) -> bool> = match args.len() {
         2 => Box::new(|_| true),
-        5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|_| false),
+        5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|spec| {
+            module_name(spec.group).is_some_and(|name| name.as_bytes() == args.get(4))
+        }),
         5 if args.is(2, "filterby") && args.is(3, "aclcat") => {
             let wanted = args.get(4).to_ascii_lowercase();
             Box::new(move |spec| category_names(spec).any(|name| name.as_bytes()[1..] == wanted))

@@ -95,7 +95,7 @@ fn requirements_of(spec: &Spec) -> Requirements {
 /// The reason for the denial.
 #[inline]
 pub fn check_permission(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), PermissionDenial> {
-    let required = REQUIREMENTS[usize::from(spec.id) % COMMAND_IDS_MAX];
+    let required = REQUIREMENTS[usize::from(spec.id)];
     let mut denied = PermissionDenial {
         reason: DenialReason::Command,
         arg_index: 0,

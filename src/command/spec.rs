@@ -104,7 +104,7 @@ impl Keys {
 /// The number of arguments including the name, as in Redis: exactly `n`, or at least `-n` if negative.
 pub type Arity = i32;
 
-/// Redis' command groups, as `COMMAND DOCS` shows them.
+/// Redis' command groups, as `COMMAND DOCS` shows them. It shows the last two, which are modules in Redis, as `module`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
     Generic,
@@ -123,6 +123,8 @@ pub enum Group {
     Geo,
     Stream,
     Bitmap,
+    Json,
+    Bloom,
 }
 
 /// A set of Redis' command flags.
@@ -224,6 +226,8 @@ impl Category {
     pub const CONNECTION: Category = Category(1 << 18);
     pub const TRANSACTION: Category = Category(1 << 19);
     pub const SCRIPTING: Category = Category(1 << 20);
+    pub const JSON: Category = Category(1 << 21);
+    pub const BLOOM: Category = Category(1 << 22);
 
     /// Whether the set includes the category of a collection type.
     const fn has_collection_type(self) -> bool {
@@ -232,7 +236,7 @@ impl Category {
     }
 
     /// Names in the order of the bits, as `COMMAND INFO` gives them.
-    pub const NAMES: [&'static str; 21] = [
+    pub const NAMES: [&'static str; 23] = [
         "@keyspace",
         "@read",
         "@write",
@@ -254,6 +258,8 @@ impl Category {
         "@connection",
         "@transaction",
         "@scripting",
+        "@json",
+        "@bloom",
     ];
 }
 
@@ -446,13 +452,12 @@ impl Spec {
         STREAM_CONSUMING_COMMANDS.contains(&self.name)
     }
 
-    /// Whether the command's changes may unblock a blocked client. False for string, hash and set commands, since no
-    /// client blocks on those types, even though such a command may replace or remove a stream that a client is blocked
-    /// on.
+    /// Whether the command's changes may unblock a blocked client. False for the commands of types on which no client
+    /// blocks, even though such a command may replace or remove a stream that a client is blocked on.
     pub fn may_unblock_clients(&self) -> bool {
-        use Group::{Bitmap, Hash, HyperLogLog, Set, String};
+        use Group::{Bitmap, Bloom, Hash, HyperLogLog, Json, Set, String};
         match self.group {
-            String | Hash | Set | Bitmap | HyperLogLog => false,
+            String | Hash | Set | Bitmap | HyperLogLog | Json | Bloom => false,
             // As in Redis, only commands that make a stream entry available, or create or destroy a consumer group.
             Group::Stream => STREAM_UNBLOCKING_COMMANDS.contains(&self.name),
             _ => self.writes(),
@@ -497,6 +502,8 @@ impl Spec {
             Group::Geo => Category::GEO,
             Group::Stream => Category::STREAM,
             Group::Bitmap => Category::BITMAP,
+            Group::Json => Category::JSON,
+            Group::Bloom => Category::BLOOM,
             // `@pubsub` comes from the flag, which `PUBSUB HELP` lacks.
             Group::PubSub | Group::Server | Group::Cluster => Category::NONE,
         };

@@ -24,7 +24,9 @@
 //! | 750-759 | steps of transactions that span Raft groups |
 //! | 760-769 | placeholders that represent custom commands in the Raft log |
 //! | 790-799 | replication from and to Redis |
-//! | 800 on | custom commands of an embedding application; these ids are local to the process |
+//! | 800-839 | JSON |
+//! | 840-859 | Bloom filters |
+//! | 896 on | custom commands of an embedding application; these ids are local to the process |
 
 use std::ops::Range;
 use std::sync::LazyLock;

@@ -65,12 +65,10 @@ pub(super) fn commands_in_category(name: &str) -> Option<impl Iterator<Item = &'
 }
 
 /// Categories of Redis 8.8, Valkey 9.1 and their bundled modules that have no command here.
-const UNSUPPORTED_CATEGORIES: [&str; 9] = [
+const UNSUPPORTED_CATEGORIES: [&str; 7] = [
     "array",
-    "bloom",
     "cms",
     "cuckoo",
-    "json",
     "search",
     "tdigest",
     "timeseries",

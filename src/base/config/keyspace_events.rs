@@ -26,7 +26,7 @@ pub enum EventClass {
     Evicted = 1 << 7,
     /// `t`
     Stream = 1 << 8,
-    /// `d`: module events, which never occur here.
+    /// `d`: JSON and Bloom filter commands, which are modules in Redis.
     Module = 1 << 9,
     /// `n`: a key was created.
     New = 1 << 10,

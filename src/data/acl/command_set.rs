@@ -1,7 +1,7 @@
 //! The set of commands that an ACL rule names or a selector allows.
 
 /// The exclusive upper bound of command ids.
-pub const COMMAND_IDS_MAX: usize = 1024;
+pub const COMMAND_IDS_MAX: usize = 1152;
 
 /// A bitset of command ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -466,6 +466,7 @@ fn event_class(spec: &Spec) -> EventClass {
         Group::Hash => EventClass::Hash,
         Group::SortedSet | Group::Geo => EventClass::SortedSet,
         Group::Stream => EventClass::Stream,
+        Group::Json | Group::Bloom => EventClass::Module,
         _ => EventClass::Generic,
     }
 }

@@ -68,7 +68,7 @@ const SHORT_KEY_BYTES_MAX: usize = (1 << KEY_LENGTH_BITS) - 1;
 
 // The header's 7-bit value code is one of: an inline string's length; `FIRST_INTEGER_CODE` plus an integer's size minus
 // 1; `FIRST_HEAP_CODE` plus an out-of-line value's type tag minus `HEAP_STRING`; or `LONG_ENTRY_CODE` for a long entry.
-const FIRST_INTEGER_CODE: usize = 112;
+const FIRST_INTEGER_CODE: usize = 110;
 const FIRST_HEAP_CODE: usize = FIRST_INTEGER_CODE + 8;
 const LONG_ENTRY_CODE: usize = (1 << VALUE_CODE_BITS) - 1;
 
