@@ -24,3 +24,7 @@ const _: () = assert!(version_number("7.12.3") == 0x07_0c_03);
 /// The names of the Redis modules whose data types are built in here. Clients detect the types by these names.
 pub const JSON_MODULE: &str = "ReJSON";
 pub const BLOOM_MODULE: &str = "bf";
+pub const MODULES: [&str; 2] = [JSON_MODULE, BLOOM_MODULE];
+
+/// The version that these modules report: that of Redis 8.8.0.
+pub const MODULE_VERSION: u32 = 80800;

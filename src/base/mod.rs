@@ -17,6 +17,7 @@ pub mod legacy;
 pub mod limits;
 pub(crate) mod merge;
 pub mod metrics;
+pub(crate) mod murmur;
 pub(crate) mod payload;
 pub(crate) mod retry;
 pub(crate) mod shrink;

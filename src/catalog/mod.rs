@@ -73,7 +73,7 @@ use rpds::RedBlackTreeMapSync;
 use crate::base::config::{Durability, Eviction};
 use crate::base::slot_set::SlotSet;
 use crate::data::acl::Users;
-use crate::data::value::{Digest, EncodingLimits};
+use crate::data::value::{BloomParameters, Digest, EncodingLimits};
 
 pub use causes::GroupPosition;
 pub use change::{CatalogChange, Row};
@@ -312,6 +312,12 @@ impl Catalog {
     #[inline]
     pub fn encodings(&self) -> &EncodingLimits {
         &self.settings.encodings
+    }
+
+    /// The settings `bf-error-rate`, `bf-initial-size` and `bf-expansion-factor`.
+    #[inline]
+    pub fn bloom_defaults(&self) -> BloomParameters {
+        self.settings.bloom
     }
 
     /// The eviction settings.

@@ -2,7 +2,7 @@
 
 use crate::base::config::{Durability, Eviction};
 use crate::base::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
-use crate::data::value::EncodingLimits;
+use crate::data::value::{BloomParameters, EncodingLimits};
 
 use super::version;
 
@@ -10,6 +10,7 @@ use super::version;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Settings {
     pub encodings: EncodingLimits,
+    pub bloom: BloomParameters,
     pub undeclared_keys: UndeclaredKeys,
     pub scripts: ScriptLimits,
     pub eviction: Eviction,
@@ -113,6 +114,17 @@ macro_rules! numeric_setting {
 /// All cluster-wide settings. Each must also be marked `Cluster` in the table of configuration directives in
 /// `base::config`.
 const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "bf-error-rate",
+        parse: |settings, text| {
+            let rate = text.parse().ok().filter(|rate| *rate > 0.0 && *rate < 1.0);
+            rate.inspect(|rate| settings.bloom.error_rate = *rate)
+                .is_some()
+        },
+        format: |settings| settings.bloom.error_rate.to_string(),
+    },
+    numeric_setting!("bf-expansion-factor", bloom.expansion),
+    numeric_setting!("bf-initial-size", bloom.capacity),
     Setting {
         name: "eventual-databases",
         parse: |settings, text| {
@@ -270,7 +282,12 @@ const SETTINGS_SINCE_V3: &[&str] = &[
 ];
 
 /// Settings added in cluster version 4.
-const SETTINGS_SINCE_V4: &[&str] = &["ordered-pipelines"];
+const SETTINGS_SINCE_V4: &[&str] = &[
+    "bf-error-rate",
+    "bf-expansion-factor",
+    "bf-initial-size",
+    "ordered-pipelines",
+];
 
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {

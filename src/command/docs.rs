@@ -44,7 +44,12 @@ impl Docs {
             return *docs;
         }
         Docs {
-            summary: spec.summary,
+            summary: match spec.name {
+                "module|list" if !Feature::ModuleTypes.is_in(version) => {
+                    "Returns an empty list, because quorate loads no modules."
+                }
+                _ => spec.summary,
+            },
             complexity: spec.complexity,
         }
     }

@@ -324,7 +324,7 @@ fn unimplemented_redis_and_valkey_commands_are_reported_as_unsupported() {
         "FT.SEARCH",
         "FT._LIST",
         "TS.ADD",
-        "BF.ADD",
+        "CF.ADD",
         "TOPK.LIST",
     ]);
     names.retain(|name| {

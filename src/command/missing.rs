@@ -25,7 +25,7 @@ pub(super) const UNSUPPORTED_TYPES: &[(&str, &str)] = &[
     ("JSON", "json."),
     ("search", "ft. _ft."),
     ("time series", "ts. timeseries."),
-    ("probabilistic types", "bf. cf. cms. tdigest. topk."),
+    ("Cuckoo filters or sketches", "cf. cms. tdigest. topk."),
 ];
 
 /// If `name` (case-insensitive) is a Redis or Valkey command that quorate lacks, returns the text to append to its "not

@@ -10,8 +10,8 @@ use crate::base::slot::{SlotRange, slot_of, slots_of};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, CatalogChange, Feature, Import, MovePhase, version};
 use crate::data::keyspace::{ExportFormat, ExportStep};
-use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{self, ChunkReader, PopInfo, Record};
+use crate::data::value::{DeserializeError, is_module_type};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
@@ -223,6 +223,11 @@ fn store_piece(
         let mut reader = ChunkReader::new(chunk)?;
         while let Some((record, _)) = reader.next_record()? {
             let change = match record {
+                Record::Entry(entry)
+                    if is_module_type(entry.value) && !context.supports(Feature::ModuleTypes) =>
+                {
+                    return Err(DeserializeError("unknown kind"));
+                }
                 Record::Entry(entry) => context.on_shard_of(entry.key, |one| {
                     one.dataset.import_entry(&entry, at, &mut scratch)
                 })?,

@@ -8,6 +8,7 @@
 //! | hash commands | the resulting state of the fields in the command's arguments |
 //! | `XADD`, `XTRIM` | `XADD` with the assigned id, a trim to the final length, and any `DELREF` or `ACKED` effects |
 //! | consumer group commands | the resulting pending entries (`families/stream/propagation.rs`) |
+//! | Bloom filter commands | `BF.RESERVE` with all parameters, and `BF.MADD` of the new items; `BF.LOADCHUNK` itself |
 //! | commands on whole databases or on functions | the command itself, from one shard only |
 //! | any other | the resulting state of each changed key: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
 //!
@@ -23,12 +24,15 @@
 
 use crate::base::limits::EXPIRY_MS_MAX;
 use crate::data::keyspace::{Change, EntryRef, Event, PropagationBuffer};
-use crate::data::rdb::{FUNCTIONS_VERSION, RdbFormat, TargetServer, append_footer, strip_footer};
+use crate::data::rdb::{
+    FUNCTIONS_VERSION, RdbFormat, TargetServer, append_footer, is_module_value, strip_footer,
+};
 use crate::data::value::chunk::PopSource;
-use crate::data::value::{Hash, SortedSet, Stream, ValueRef};
+use crate::data::value::{Bloom, Hash, SortedSet, Stream, ValueRef};
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::context::Context;
+use super::families::bloom::propagation as bloom;
 use super::families::keys::dump_payload_as;
 use super::families::stream::propagation as streams;
 use super::families::stream::propagation::{IdsByKey, TrimEffects};
@@ -93,6 +97,7 @@ enum Strategy {
     StreamPendingEntries,
     StreamDelete,
     StreamNack,
+    BloomItems,
     /// The command changes only state that Redis 7.0 does not have. It is marked with
     /// `PropagationBuffer::QUORATE_ONLY_PREFIX`, and sent only to replicas that are quorate servers.
     QuorateReplicasOnly,
@@ -121,6 +126,8 @@ impl Strategy {
             "xnack" => Strategy::StreamNack,
             "xcfgset" | "xidmprecord" => Strategy::QuorateReplicasOnly,
             "__expire" => Strategy::ExpiredFields,
+            "bf.loadchunk" if spec.group == Group::Bloom => Strategy::Verbatim,
+            _ if spec.group == Group::Bloom => Strategy::BloomItems,
             _ if spec.group == Group::Hash => Strategy::HashFields,
             name if VERBATIM_COMMANDS.binary_search(&name).is_ok() => Strategy::Verbatim,
             _ => Strategy::KeyState,
@@ -137,6 +144,8 @@ pub(super) struct Propagation {
     /// The stream entries that the command delivered to a consumer.
     delivered_ids: IdsByKey,
     trim_effects: TrimEffects,
+    /// For each item of a Bloom filter command, whether it was added.
+    added_items: Vec<bool>,
     /// Hash keys, each with its expired fields.
     expired_fields: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
@@ -153,6 +162,7 @@ impl Propagation {
             strategy,
             has_failed: false,
             reply_strings: Vec::new(),
+            added_items: Vec::new(),
             delivered_ids: match spec.name {
                 "xreadgroup" => streams::deleted_pending_ids(context, args),
                 _ => IdsByKey::new(),
@@ -177,6 +187,7 @@ impl Propagation {
             Strategy::PoppedElements | Strategy::StreamAdd => {
                 collect_strings(reply, &mut self.reply_strings)
             }
+            Strategy::BloomItems => self.added_items = bloom::added_items(reply),
             Strategy::StreamPendingEntries => self
                 .delivered_ids
                 .extend(streams::reply_ids(spec.name, reply)),
@@ -281,8 +292,19 @@ impl Propagation {
                     emit(db, words)
                 });
             }
-            _ => emit(db, &verbatim_words(spec, args)),
+            Strategy::BloomItems => self.emit_bloom_items(context, args, emit),
+            _ => emit_verbatim(spec, context, args, emit),
         }
+    }
+
+    fn emit_bloom_items(&self, context: &Context<'_>, args: Args<'_>, emit: &mut Emit<'_>) {
+        let (db, mut changes) = (context.db as u8, context.sink.changes().iter());
+        let creation = changes.find(|change| change.event == Event::Created);
+        let entry = creation.and_then(|_| context.entry_even_if_expired(db, args.get(1)));
+        let created = entry.and_then(EntryRef::read::<Bloom>);
+        bloom::propagate(args, created, &self.added_items, &mut |words| {
+            emit(db, words)
+        });
     }
 
     /// Propagates a pop command as the removal of the elements in its reply. The reply of a multi-key pop starts with
@@ -309,6 +331,24 @@ impl Propagation {
         let name: &[u8] = if is_left { b"LPOP" } else { b"RPOP" };
         emit(&[name, key, elements.len().to_string().as_bytes()]);
     }
+}
+
+fn emit_verbatim(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut Emit<'_>) {
+    let db = context.db as u8;
+    // A replica that lacks the value's type lacks the source key, and would keep the value that it overwrites.
+    if spec.name == "rename"
+        && args.get(1) != args.get(2)
+        && context
+            .entry_even_if_expired(db, args.get(2))
+            .is_some_and(|entry| is_module_value(entry.value()))
+    {
+        emit(db, &[b"DEL", args.get(2)]);
+    }
+    // Only a missing key is certain to take the first chunk of a filter.
+    if spec.name == "bf.loadchunk" && args.get(2) == b"1" {
+        emit(db, &[b"DEL", args.get(1)]);
+    }
+    emit(db, &verbatim_words(spec, args));
 }
 
 /// Whether this shard propagates a command that every shard runs. Exactly one does.

@@ -8,7 +8,7 @@ use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Reply, parse_int};
 
 use super::context::Context;
-use super::spec::Spec;
+use super::spec::{Group, Spec};
 
 /// Work units charged per element scanned, looked up or inserted. One unit stands for 1 ns; each value is at most the
 /// time that Redis takes for the operation.
@@ -42,6 +42,17 @@ impl ValueSizes<'_, '_> {
     fn string_len(&self, key: &[u8]) -> u64 {
         self.measure(key, |value| match value {
             ValueRef::String(string) => string.len(),
+            _ => 0,
+        })
+    }
+
+    /// The bits of a Bloom filter that one item can touch.
+    fn probe_count(&self, key: &[u8]) -> u64 {
+        self.measure(key, |value| match value {
+            ValueRef::Bloom(filter) => filter
+                .layers()
+                .map(|(layer, _)| layer.hash_count as usize)
+                .sum(),
             _ => 0,
         })
     }
@@ -137,6 +148,11 @@ impl ValueSizes<'_, '_> {
             "lcs" => self.string_len(args.get(1)) * self.string_len(args.get(2)),
             "setrange" => growth(number(2)),
             "setbit" => growth(number(2).map(|bit| bit / 8)),
+            _ if spec.group == Group::Bloom => {
+                args.len().saturating_sub(2) as u64
+                    * self.probe_count(args.get(1))
+                    * ELEMENT_SCAN_WORK
+            }
             "pfmerge" => args.len() as u64 * 2048,
             "pfcount" if args.len() > 2 => args.len() as u64 * 2048,
             _ => 0,

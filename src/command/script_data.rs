@@ -12,7 +12,7 @@ use crate::data::value::{StreamId, ValueRef};
 use crate::net::resp::{Args, Error, Reply};
 
 use super::script_cost::ValueSizes;
-use super::spec::{Flags, Route, Spec};
+use super::spec::{Flags, Group, Route, Spec};
 
 /// An estimate of the bytes that one script has added to the dataset, less those that it has removed.
 pub(super) struct DataGrowth {
@@ -76,6 +76,9 @@ impl DataGrowth {
             // The copy may be in another database, so charge the full size of the source key.
             "copy" => PendingCharge::DeepSizeChange(1, 0),
             "bitfield" | "bitop" | "pfmerge" | "setbit" | "setrange" => {
+                PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
+            }
+            _ if spec.group == Group::Bloom => {
                 PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
             }
             _ => match destination_index(spec, args) {
@@ -148,6 +151,7 @@ fn shallow_size_of_keys(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>)
 fn shallow_size(key: &[u8], value: ValueRef<'_>) -> usize {
     let value = match value {
         ValueRef::String(string) => string.len(),
+        ValueRef::Bloom(filter) => filter.bitmap_bytes(),
         collection => collection.element_count() * SCRIPT_ELEMENT_OVERHEAD_BYTES as usize,
     };
     SCRIPT_KEY_OVERHEAD_BYTES as usize + key.len() + value
@@ -166,7 +170,7 @@ fn element_bytes_change(
         key_bytes += args.get(arg_index).len();
         sizes.measure(args.get(arg_index), |value| {
             has_string |= matches!(value, ValueRef::String(_));
-            has_collection |= !matches!(value, ValueRef::String(_));
+            has_collection |= !matches!(value, ValueRef::String(_) | ValueRef::Bloom(_));
             0
         });
     });
@@ -190,7 +194,7 @@ fn deep_size(sizes: &ValueSizes<'_, '_>, key: &[u8]) -> i64 {
 fn element_bytes(value: ValueRef<'_>, count: usize) -> usize {
     let mut digits = itoa::Buffer::new();
     match value {
-        ValueRef::String(_) => 0,
+        ValueRef::String(_) | ValueRef::Bloom(_) => 0,
         ValueRef::List(list) => list.iter().take(count).map(<[u8]>::len).sum(),
         ValueRef::Set(set) => set
             .iter()

@@ -1,10 +1,11 @@
 //! Parses `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and formats the `INFO` lines of the attached Redis
 //! replicas.
 
+use crate::base::config::Config;
 use crate::base::metrics::Fields;
 use crate::catalog::{Catalog, Feature};
 use crate::command::session::{EVENTUAL_DATABASES_QUERY, ReplconfOptions, Session};
-use crate::data::rdb::TargetServer;
+use crate::data::rdb::{Modules, TargetServer};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::cut::{CutTicket, REPLCONF_CUT_OPTION};
@@ -46,6 +47,7 @@ impl SyncRequest {
         args: Args<'_>,
         session: &Session,
         connection: (usize, u64),
+        config: &Config,
     ) -> Result<SyncRequest, Error> {
         let mut resume_from = None;
         if is_psync {
@@ -62,22 +64,25 @@ impl SyncRequest {
             .address
             .rsplit_once(':')
             .map_or("", |(host, _)| host);
+        let modules = Modules::from_names(&config.replica_modules()).unwrap_or(Modules::NONE);
+        let receiver = |default| {
+            announced_server_kind(options)
+                .unwrap_or(default)
+                .with_modules(modules)
+        };
         let kind = match is_psync || options.port.is_some() {
             false => {
                 let ticket = options
                     .cut
                     .map(|(token, group_count)| CutTicket { token, group_count });
-                SyncKind::Snapshot(
-                    announced_server_kind(options).unwrap_or(TargetServer::Lossless),
-                    ticket,
-                )
+                SyncKind::Snapshot(receiver(TargetServer::Lossless), ticket)
             }
             true => SyncKind::Stream(StreamRequest {
                 uses_psync: is_psync,
                 resume_from,
                 address: host.trim_matches(['[', ']']).into(),
                 port: options.port.unwrap_or(0),
-                receiver: announced_server_kind(options).unwrap_or(TargetServer::UnknownRedis),
+                receiver: receiver(TargetServer::UnknownRedis(modules)),
                 connection,
             }),
         };
@@ -117,7 +122,7 @@ pub fn replconf(
             options.is_redis_8 |= args.is(index + 1, "rdb-channel-repl");
             options.is_quorate |= args.is(index + 1, "quorate");
         } else if args.is(index, "version") {
-            if let Some(TargetServer::Valkey(version)) =
+            if let Some(TargetServer::Valkey(version, _)) =
                 TargetServer::from_replconf_version(args.get(index + 1))
             {
                 options.valkey_rdb_version = Some(version);
@@ -155,7 +160,9 @@ fn announced_server_kind(options: ReplconfOptions) -> Option<TargetServer> {
     if options.is_quorate {
         return Some(TargetServer::Lossless);
     }
-    let valkey = options.valkey_rdb_version.map(TargetServer::Valkey);
+    let valkey = options
+        .valkey_rdb_version
+        .map(|version| TargetServer::Valkey(version, Modules::NONE));
     valkey.or(options.is_redis_8.then_some(TargetServer::REDIS_8))
 }
 

@@ -1,16 +1,16 @@
 //! Rewrites the replication stream so that a given Redis, Valkey or quorate version can apply it.
 //!
-//! The shards propagate commands that preserve all data. Three kinds of command may need rewriting: `RESTORE`, whose
-//! payload must have an RDB type that the receiver can read; `HPEXPIREAT`, which needs hash field expiry; and commands
-//! marked with [`PropagationBuffer::QUORATE_ONLY_PREFIX`], which are sent only to quorate replicas. Redis 7.0
-//! understands all others.
+//! The shards propagate commands that preserve all data. Four kinds of command may need rewriting: `RESTORE`, whose
+//! payload must have an RDB type that the receiver can read; `HPEXPIREAT`, which needs hash field expiry; JSON and Bloom
+//! filter commands, which need their modules; and commands marked with [`PropagationBuffer::QUORATE_ONLY_PREFIX`], which
+//! are sent only to quorate replicas. Redis 7.0 understands all others.
 
 use memchr::memmem;
 
 use crate::data::keyspace::PropagationBuffer;
 use crate::data::rdb::{
-    LostState, RdbDialect, RdbFormat, TargetServer, append_footer, min_version_for_payload,
-    read_value, write_value,
+    LostState, ModuleId, RdbDialect, RdbFormat, TargetServer, append_footer,
+    min_version_for_payload, read_value, write_value,
 };
 use crate::data::value::EncodingLimits;
 use crate::net::resp::Token;
@@ -19,6 +19,14 @@ use super::merge::{HPEXPIREAT_PREFIX, put_command};
 
 /// The start of `RESTORE key time payload REPLACE ABSTTL`.
 const RESTORE_PREFIX: &[u8] = b"*6\r\n$7\r\nRESTORE\r\n";
+
+/// The spellings with which a module's commands start in the stream, after the length of their name.
+const MODULE_PREFIXES: [(&[u8], ModuleId); 4] = [
+    (b"\nBF.", ModuleId::BLOOM),
+    (b"\nbf.", ModuleId::BLOOM),
+    (b"\nJSON.", ModuleId::JSON_TEXT),
+    (b"\njson.", ModuleId::JSON_TEXT),
+];
 
 /// The size of the footer of a `RESTORE` payload: RDB version and checksum.
 const FOOTER_BYTES: usize = 10;
@@ -32,7 +40,17 @@ pub(super) fn translate(
 ) -> Option<Vec<u8>> {
     let drops_expiry = !receiver.supports_field_expiry();
     let contains = |start| memmem::find(commands, start).is_some();
+    let missing_modules =
+        MODULE_PREFIXES.map(|(prefix, id)| Some((prefix, receiver.module_loss(id)?)));
+    let missing_modules = missing_modules.iter().flatten();
+    let loss_of_command = |name: &[u8]| {
+        let found = missing_modules
+            .clone()
+            .find(|(prefix, _)| name.starts_with(&prefix[1..]));
+        found.map(|(_, loss)| *loss)
+    };
     if !(contains(RESTORE_PREFIX)
+        || missing_modules.clone().any(|(prefix, _)| contains(prefix))
         || contains(PropagationBuffer::QUORATE_ONLY_PREFIX)
         || (drops_expiry && contains(HPEXPIREAT_PREFIX)))
     {
@@ -67,6 +85,10 @@ pub(super) fn translate(
                 Some(Vec::new())
             }
             [b"XADD", ..] if std::mem::take(&mut skips_add) => Some(Vec::new()),
+            [name, key, ..] => loss_of_command(name).map(|loss| {
+                on_loss(loss, key);
+                Vec::new()
+            }),
             _ => None,
         };
         if let Some(replacement) = replacement {
@@ -108,22 +130,26 @@ fn rewrite_restore(
     receiver: TargetServer,
     on_loss: &mut dyn FnMut(LostState, &[u8]),
 ) -> Option<Vec<u8>> {
+    let mut out = Vec::new();
+    if let Some(loss) = ModuleId::of_content(payload).and_then(|id| receiver.module_loss(id)) {
+        on_loss(loss, key);
+        put_command(&[b"DEL", key], &mut out);
+        return Some(out);
+    }
     if receiver.supports_rdb_type(*payload.first()?, RdbDialect::Redis) {
         return None;
     }
     let content = payload.get(..payload.len().checked_sub(FOOTER_BYTES)?)?;
     let value = read_value(content, RdbDialect::Redis, &EncodingLimits::default())?;
-    let mut out = Vec::new();
-    if receiver.report_losses(value.view(), &mut |loss| on_loss(loss, key)) {
-        let mut payload = Vec::new();
-        write_value(value.view(), RdbFormat::ForServer(receiver), &mut payload);
-        let version = min_version_for_payload(&payload);
-        append_footer(&mut payload, version);
-        let words = [b"RESTORE", key, time, &payload, b"REPLACE", b"ABSTTL"];
-        put_command(&words, &mut out);
-    } else {
-        put_command(&[b"DEL", key], &mut out);
-    }
+    receiver.report_losses(value.view(), &mut |loss| on_loss(loss, key));
+    let mut payload = Vec::new();
+    write_value(value.view(), RdbFormat::ForServer(receiver), &mut payload);
+    let version = min_version_for_payload(&payload);
+    append_footer(&mut payload, version);
+    put_command(
+        &[b"RESTORE", key, time, &payload, b"REPLACE", b"ABSTTL"],
+        &mut out,
+    );
     Some(out)
 }
 
@@ -151,5 +177,23 @@ mod tests {
         assert_eq!(translated("valkey-9"), None);
         assert_eq!(translated("valkey-8"), Some(set.repeat(2)));
         assert_eq!(lost, [(LostState::FieldExpiry, b"h".to_vec())]);
+    }
+
+    #[test]
+    fn commands_of_a_module_reach_only_receivers_that_have_it() {
+        let [mut bloom, mut json, mut set] = [const { Vec::new() }; 3];
+        put_command(&[b"BF.MADD", b"filter", b"item"], &mut bloom);
+        put_command(&[b"json.set", b"document", b"$", b"1"], &mut json);
+        put_command(&[b"SET", b"BF.ADD", &bloom], &mut set);
+        let commands = [&bloom[..], &set, &json].concat();
+        let mut lost = Vec::new();
+        let mut translated = |name: &str| {
+            let receiver = TargetServer::from_name(name).unwrap();
+            translate(&commands, receiver, &mut |loss, _| lost.push(loss))
+        };
+        assert_eq!(translated("redis+json+bloom"), None);
+        assert_eq!(translated("valkey+json"), Some([&set[..], &json].concat()));
+        assert_eq!(translated("redis"), Some(set));
+        assert_eq!(lost, [LostState::Bloom, LostState::Bloom, LostState::Json]);
     }
 }

@@ -135,7 +135,8 @@ fn parse_format(arguments: &Arguments) -> Result<Format, String> {
     let receiver = arguments.value("--target").map(|name| {
         TargetServer::from_name(name).ok_or_else(|| {
             format!(
-                "--target {name}: expected redis, valkey, redis-X[.Y] from 5 or valkey-X[.Y] from 7"
+                "--target {name}: expected redis, valkey, redis-X[.Y] from 5 or valkey-X[.Y] from 7, \
+                 then optionally +json and +bloom"
             )
         })
     });

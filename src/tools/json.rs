@@ -183,6 +183,13 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
             );
         }
         ValueRef::Stream(stream) => write_stream(stream, out),
+        ValueRef::Bloom(filter) => {
+            let mut content = filter.outline().to_bytes();
+            filter
+                .layers()
+                .for_each(|(_, bitmap)| content.extend_from_slice(bitmap));
+            write_bytes(&content, out);
+        }
         ValueRef::Custom(custom) => {
             let mut content = Vec::new();
             custom.write(&mut content);

@@ -107,6 +107,10 @@ impl Loader {
         {
             return self.send_set(entry.key, expires_at_ms, &text.as_bytes());
         }
+        if entry.is_large_bloom_filter() {
+            self.pipeline.push(&[b"UNLINK", entry.key])?;
+            return self.send_append_commands(entry.key, expires_at_ms, &value()?);
+        }
         self.payload.clear();
         self.payload.extend_from_slice(entry.content);
         self.send_restore(entry.key, expires_at_ms, dialect)

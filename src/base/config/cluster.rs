@@ -171,6 +171,11 @@ impl Config {
         has(["*", "0.0.0.0"]) && has(["::*", "::"])
     }
 
+    /// The modules that Redis replicas have, joined by `+`, or `none`.
+    pub fn replica_modules(&self) -> String {
+        self.show(Name::ReplicaModules)
+    }
+
     /// This node's failure domain. May be empty.
     pub fn zone(&self) -> String {
         self.show(Name::Zone)

@@ -32,6 +32,8 @@ pub(super) enum ValueKind {
     MemoryOrPercent,
     /// `yes` or `no`.
     Flag,
+    /// A number above 0 and below 1.
+    Probability,
     /// One of the listed keywords.
     Word(&'static [&'static str]),
     /// A single argument with any content.
@@ -126,6 +128,7 @@ impl Directive {
             ValueKind::MemoryOrPercent => "bytes, or 0%..100%".into(),
             ValueKind::Duration { .. } => "duration, such as 30s or 7d".into(),
             ValueKind::Flag => "yes|no".into(),
+            ValueKind::Probability => "above 0, below 1".into(),
             ValueKind::Word(choices) => choices.join("|"),
             ValueKind::Text => "text".into(),
             ValueKind::List | ValueKind::Lines => "words".into(),

@@ -205,7 +205,14 @@ impl ConfigReader {
         let substitute = self.substitute_unsupported_value(directive.id, values);
         let values = split.as_deref().or(substitute.as_deref()).unwrap_or(values);
         let assigned = self.config.assign(found, values);
-        self.reject_if_error(assigned, directive.name, values, location);
+        match assigned {
+            // Earlier releases ignored these lines, whatever their value.
+            Err(reason) if modules::is_setting(directive.name) => {
+                let notice = format!("{} has no effect: {reason}", directive.name);
+                self.config.add_notice(notice);
+            }
+            assigned => self.reject_if_error(assigned, directive.name, values, location),
+        }
     }
 
     /// If only Redis supports the given value, returns the nearest supported value and records a notice for the startup
@@ -227,7 +234,7 @@ impl ConfigReader {
     fn handle_loadmodule(&mut self, values: &[String], location: &str) {
         match values.first().filter(|path| modules::is_bundled(path)) {
             Some(path) => self.config.add_notice(format!(
-                "loadmodule {path} has no effect: the module's commands are not supported"
+                "loadmodule {path} has no effect: JSON and Bloom filters are built in, and other modules are not supported"
             )),
             None => self.reject(location, "'loadmodule': Redis modules are not supported"),
         }

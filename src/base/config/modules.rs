@@ -1,8 +1,8 @@
 //! Modules that come with Redis 8 and Valkey 9, and their settings.
 //!
-//! This server cannot load modules. The bundled ones only add commands, and using those commands fails with a visible
-//! error, so their configuration lines are ignored and do not prevent startup. Any other module may restrict access,
-//! for example by authenticating clients, so a `loadmodule` line for it is rejected.
+//! This server cannot load modules. The bundled ones only add commands, which are either built in here or fail with a
+//! visible error. So their lines are ignored, unless the table has the setting, and do not prevent startup. Any other
+//! module may restrict access, for example by authenticating clients, so a `loadmodule` line for it is rejected.
 
 use std::path::Path;
 

@@ -188,6 +188,10 @@ fn parse_single_argument(kind: ValueKind, word: &str) -> Result<Value, String> {
                 _ => Err("argument must be a memory or percent value".into()),
             },
         },
+        ValueKind::Probability => match word.parse::<f64>() {
+            Ok(number) if number > 0.0 && number < 1.0 => Ok(Value::Text(number.to_string())),
+            _ => Err("argument must be a number above 0 and below 1".into()),
+        },
         ValueKind::Flag => match word.to_ascii_lowercase().as_str() {
             "yes" => Ok(Value::Flag(true)),
             "no" => Ok(Value::Flag(false)),

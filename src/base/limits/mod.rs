@@ -4,6 +4,7 @@
 //! the others are grouped by topic:
 //! - `peers.rs`: traffic between nodes
 //! - `scripts.rs`: scripts and functions
+//! - `bloom.rs`: Bloom filters
 //! - `eviction.rs`: eviction
 //! - `eventual.rs`: eventually consistent databases
 //! - `apply.rs`: the backlog between the log and the shards
@@ -34,6 +35,7 @@
 
 mod apply;
 mod archive;
+mod bloom;
 mod cores;
 mod descriptors;
 mod disk;
@@ -55,6 +57,7 @@ mod snapshot;
 
 pub use apply::*;
 pub use archive::*;
+pub use bloom::*;
 pub use cores::*;
 pub use descriptors::*;
 pub use disk::*;

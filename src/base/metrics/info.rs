@@ -2,6 +2,7 @@
 
 use std::fmt::{Display, Write};
 
+use crate::base::compat::{MODULE_VERSION, MODULES};
 use crate::base::escape;
 
 use super::exposition::render_prometheus;
@@ -31,13 +32,24 @@ const SECTIONS: &[Section] = &[
     ("node", "Node", false, write_node),
     ("eventual", "Eventual", false, write_eventual),
     ("cpu", "CPU", true, write_cpu),
-    ("modules", "Modules", true, |_, _| {}),
+    ("modules", "Modules", true, write_modules),
     ("commandstats", "Commandstats", false, write_commandstats),
     ("errorstats", "Errorstats", true, write_errorstats),
     ("latencystats", "Latencystats", false, write_latencystats),
     ("cluster", "Cluster", true, write_cluster),
     ("keyspace", "Keyspace", true, write_keyspace),
 ];
+
+fn write_modules(_: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for name in MODULES {
+        lines.add(
+            "module",
+            format_args!(
+                "name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"
+            ),
+        );
+    }
+}
 
 /// Renders `INFO` for the case-insensitive section names; no name means `default`. `everything` selects all sections,
 /// and `all` omits only the modules, as in Redis. Unknown names are ignored.

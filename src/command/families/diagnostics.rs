@@ -240,7 +240,7 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
             "module|list",
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT),
-            "Returns an empty list, because quorate loads no modules.",
+            "Names the Redis modules whose types are built in.",
         )
     },
     help_spec(493, "module|help"),

@@ -7,6 +7,7 @@
 
 // Data types.
 pub(super) mod bitmap;
+pub(super) mod bloom;
 pub(super) mod geo;
 pub(super) mod hash;
 pub(super) mod hll;

@@ -8,9 +8,9 @@ use crate::command::{Combine, Flags, Group, Rng, Route, resolve, table};
 use crate::data::keyspace::{Event, Keyspace};
 
 use super::grammar::{
-    COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES, FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
-    GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, KEY_NAMES, SORT_TEMPLATES, STREAM_TEMPLATES,
-    STRING_TEMPLATES, generate, with_args,
+    BLOOM_TEMPLATES, COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES,
+    FIELD_EXPIRY_AND_CLAIM_TEMPLATES, GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, KEY_NAMES,
+    SORT_TEMPLATES, STREAM_TEMPLATES, STRING_TEMPLATES, generate, with_args,
 };
 use super::newer_commands::{REDIS_8_TEMPLATES, VALKEY_9_TEMPLATES};
 use super::replica::Replica;
@@ -206,6 +206,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         CONSUMER_GROUP_TEMPLATES,
         HYPERLOGLOG_TEMPLATES,
         GEO_TEMPLATES,
+        BLOOM_TEMPLATES,
         FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
         REDIS_8_TEMPLATES,
         VALKEY_9_TEMPLATES,

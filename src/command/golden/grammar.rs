@@ -307,6 +307,19 @@ pub const HYPERLOGLOG_TEMPLATES: &[&str] = &[
     "DEL sketch",
 ];
 
+/// Templates of Bloom filter commands, with capacities that a few items fill.
+pub const BLOOM_TEMPLATES: &[&str] = &[
+    "BF.RESERVE k 0.05 2 [EXPANSION b] [NONSCALING]",
+    "BF.RESERVE k f n",
+    "BF.ADD k m",
+    "BF.MADD k m m i",
+    "BF.INSERT k CAPACITY 2 [ERROR 0.3] [EXPANSION n] [NOCREATE] [NONSCALING] ITEMS m m m",
+    "BF.LOADCHUNK k n m",
+    "BF.MEXISTS k m m",
+    "BF.SCANDUMP k n",
+    "BF.INFO k",
+];
+
 /// Templates of geo commands. Coordinates avoid the poles and the antimeridian, where Redis' searches can miss members.
 pub const GEO_TEMPLATES: &[&str] = &[
     "GEOADD place lon lat m lon lat m lon lat m",

@@ -115,7 +115,7 @@ fn payload_for_unknown_redis_version(payload: &[u8]) -> Vec<u8> {
     let value = read_value(content, dialect, &Default::default()).expect("a value");
     dump_payload_as(
         value.view(),
-        RdbFormat::ForServer(TargetServer::UnknownRedis),
+        RdbFormat::ForServer(TargetServer::UnknownRedis(crate::data::rdb::Modules::NONE)),
     )
 }
 

@@ -152,6 +152,12 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
             }
             return texts;
         }
+        ValueRef::Bloom(filter) => {
+            let bitmaps = filter.layers().map(|(_, bitmap)| bitmap.to_vec());
+            return bitmaps
+                .chain([format!("{:?}", filter.outline().layers).into_bytes()])
+                .collect();
+        }
         ValueRef::Custom(custom) => {
             let mut bytes = Vec::new();
             custom.write(&mut bytes);

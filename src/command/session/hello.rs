@@ -1,6 +1,6 @@
 //! The arguments of `HELLO`, and its reply.
 
-use crate::base::compat::REDIS_VERSION;
+use crate::base::compat::{MODULE_VERSION, MODULES, REDIS_VERSION};
 use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::Session;
@@ -91,7 +91,27 @@ impl<'a> HelloArgs<'a> {
             text("role"),
             text(if node.is_replica { "replica" } else { "master" }),
             text("modules"),
-            Reply::Array(Vec::new()),
+            module_list(),
         ])
     }
+}
+
+/// The reply of `MODULE LIST`: the modules of Redis whose types are built in here.
+pub fn module_list() -> Reply<'static> {
+    let text = |text: &'static str| Reply::bulk(text.as_bytes());
+    let describe = |name| {
+        let fields = [
+            ("name", text(name)),
+            ("ver", Reply::Int(MODULE_VERSION.into())),
+            ("path", text("")),
+            ("args", Reply::Array(Vec::new())),
+        ];
+        Reply::Map(
+            fields
+                .into_iter()
+                .flat_map(|(name, value)| [text(name), value])
+                .collect(),
+        )
+    };
+    Reply::Array(MODULES.map(describe).into())
 }

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 use crate::net::resp::Protocol;
 
-pub use hello::{HelloArgs, INVALID_NAME, NodeIdentity, is_valid_name};
+pub use hello::{HelloArgs, INVALID_NAME, NodeIdentity, is_valid_name, module_list};
 pub use login::Login;
 pub use maintenance::{EndpointType, Maintenance};
 pub use tracking::{Redirect, RedirectLookup, Tracking, TrackingMode};

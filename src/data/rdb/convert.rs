@@ -3,8 +3,8 @@
 
 use crate::data::value::EncodingLimits;
 
-use super::custom::MODULE_TYPE;
 use super::file::{Entry, Item};
+use super::module::ModuleId;
 use super::reader::put_length;
 use super::receiver::{LostState, TargetServer};
 use super::types::{self, RdbDialect, ReadMode};
@@ -104,11 +104,12 @@ impl Converter {
         // When all state must be kept (`Lossless`), a Redis 7.2 stream is rewritten as the Redis 7.0 type, with its
         // consumers' active times in an auxiliary field.
         let has_older_form = self.target == TargetServer::Lossless && number == STREAM_LISTPACKS_3;
-        if self.target.supports_rdb_type(number, self.dialect) && !has_older_form {
+        if let Some(loss) = ModuleId::of_content(content).and_then(|id| self.target.module_loss(id))
+        {
+            on_loss(loss);
+        } else if self.target.supports_rdb_type(number, self.dialect) && !has_older_form {
             self.writer
                 .write_encoded_entry(db, key, expires_at_ms, number, body);
-        } else if number == MODULE_TYPE {
-            on_loss(LostState::CustomType);
         } else {
             let value = read_value(content, self.dialect, &EncodingLimits::default());
             let value = value.ok_or_else(invalid)?;

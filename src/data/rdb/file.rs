@@ -21,12 +21,13 @@ use std::io::Read;
 
 use crate::base::limits::{BULK_BYTES_MAX, RDB_PART_BYTES};
 
-use super::custom::{MODULE_CHARACTERS, MODULE_ID};
+use super::module::{ModuleId, read_module_value};
 use super::packed::decode_listpack;
 use super::reader::{Reader, put_length};
 use super::source::{CopyBuffer, RdbError, RdbInput};
 use super::strings::Strings;
 use super::types::{self, LayoutItem, RdbDialect, RdbType, ReadMode};
+use super::value::value_reader;
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
 /// The RDB type of a plain hash.
@@ -48,6 +49,14 @@ pub struct Entry<'f> {
     pub is_continuation: bool,
     /// Another part of the same collection follows.
     pub has_more: bool,
+}
+
+impl Entry<'_> {
+    /// Whether the value is a Bloom filter that should be loaded in chunks, rather than by one `RESTORE`.
+    pub fn is_large_bloom_filter(&self) -> bool {
+        self.content.len() > RDB_PART_BYTES
+            && ModuleId::of_content(self.content) == Some(ModuleId::BLOOM)
+    }
 }
 
 /// A key or module data that cannot be loaded and was skipped.
@@ -214,7 +223,8 @@ impl<R: Read> FileReader<R> {
                 247 => {
                     let id = self.read_length()?;
                     self.skip(&[LayoutItem::Length, LayoutItem::Length, LayoutItem::Module])?;
-                    self.skip_description = format!("auxiliary data of module {}", module_name(id));
+                    self.skip_description =
+                        format!("auxiliary data of module {}", ModuleId(id).name());
                     return Ok(Item::Skipped(SkippedEntry {
                         db: self.db,
                         key: b"",
@@ -345,11 +355,11 @@ impl<R: Read> FileReader<R> {
             ReadMode::Skip => {
                 let is_module = matches!(rdb_type.layout, [_, LayoutItem::Module]);
                 if is_module {
-                    let id = self.read_length()?;
-                    if id == MODULE_ID {
-                        return self.read_custom(rdb_type);
+                    let id = ModuleId(self.read_length()?);
+                    self.skip_description = format!("{} of {}", rdb_type.name, id.name());
+                    if id.is_supported() {
+                        return self.read_module(rdb_type, id);
                     }
-                    self.skip_description = format!("{} of {}", rdb_type.name, module_name(id));
                     self.skip(&rdb_type.layout[1..])?;
                 } else {
                     self.skip_description = rdb_type.name.to_string();
@@ -361,19 +371,36 @@ impl<R: Read> FileReader<R> {
         Ok(self.entry_item(false))
     }
 
-    /// Reads a value of an embedding application's custom type, stored as a module value. The module id was already
-    /// consumed.
-    fn read_custom(&mut self, rdb_type: &'static RdbType) -> Result<Item<'_>, RdbError> {
-        self.value.reset(BULK_BYTES_MAX);
+    /// Reads the fields of a module value. One that cannot be loaded is skipped, with the reason.
+    fn read_module(
+        &mut self,
+        rdb_type: &'static RdbType,
+        id: ModuleId,
+    ) -> Result<Item<'_>, RdbError> {
+        // The fields around a Bloom filter's bitmaps do not count towards its limit.
+        let fields_bytes_max = if id == ModuleId::BLOOM {
+            RDB_PART_BYTES
+        } else {
+            0
+        };
+        self.value.reset(BULK_BYTES_MAX + fields_bytes_max);
         self.value.bytes.push(rdb_type.number);
-        put_length(MODULE_ID, &mut self.value.bytes);
+        put_length(id.0, &mut self.value.bytes);
         self.source
             .copy_by_layout(&rdb_type.layout[1..], &mut self.value)?;
-        if self.value.overflowed {
-            self.skip_description = "application's value of more than 512 MB".into();
-            return Ok(self.skipped_item());
+        match (id, self.value.overflowed) {
+            (ModuleId::CUSTOM, true) => {
+                self.skip_description = "application's value of more than 512 MB".into()
+            }
+            // Only the application can decode its values.
+            (ModuleId::CUSTOM, false) => return Ok(self.entry_item(false)),
+            (_, true) => self.skip_description.push_str(": more than 512 MB"),
+            (_, false) => match read_module_value(&mut value_reader(&self.value.bytes[1..])) {
+                Ok(_) => return Ok(self.entry_item(false)),
+                Err(reason) => self.skip_description.extend([": ", reason.0]),
+            },
         }
-        Ok(self.entry_item(false))
+        Ok(self.skipped_item())
     }
 
     /// Reads the next part of the unfinished collection.
@@ -471,11 +498,4 @@ impl<R: Read> FileReader<R> {
             description: &self.skip_description,
         })
     }
-}
-
-/// Decodes the name in a module id: the upper 54 bits are nine 6-bit characters, and the lower 10 are a version.
-fn module_name(id: u64) -> String {
-    let characters = (0..9).rev().map(|index| id >> (10 + 6 * index) & 63);
-    let name = characters.map(|character| MODULE_CHARACTERS[character as usize] as char);
-    name.collect()
 }

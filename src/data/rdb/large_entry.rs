@@ -11,8 +11,10 @@ use bytes::Bytes;
 use crate::base::error::Fatal;
 use crate::data::value::chunk::EntryHead;
 use crate::data::value::items::{Head, Item, ItemParser, Kind};
-use crate::data::value::{DeserializeError, StreamOutline, ValueBuilder, ValueRef};
+use crate::data::value::{BloomOutline, DeserializeError, StreamOutline, ValueBuilder, ValueRef};
 
+use super::bloom::BloomEncoder;
+use super::module::{MODULE_TYPE, ModuleId};
 use super::reader::put_length;
 use super::receiver::{LostState, TargetServer};
 use super::write::{self, HashEncoding, RdbOutput};
@@ -59,6 +61,7 @@ impl LargeEntry<'_> {
                 target.report_losses(ValueRef::Stream(&outline), on_loss);
                 return self.write_stream(head, &outline, writer);
             }
+            Kind::Bloom => return self.write_bloom(writer, target, on_loss),
             Kind::Custom => return self.write_whole(writer, target, on_loss),
         };
         writer.write_encoded_entry(entry.db.into(), entry.key, entry.expires_at_ms, kind, &[]);
@@ -125,6 +128,36 @@ impl LargeEntry<'_> {
         Ok(())
     }
 
+    fn write_bloom(
+        &mut self,
+        writer: &mut FileWriter,
+        target: TargetServer,
+        on_loss: &mut dyn FnMut(LostState),
+    ) -> Result<(), Fatal> {
+        if let Some(loss) = target.module_loss(ModuleId::BLOOM) {
+            on_loss(loss);
+            return Ok(());
+        }
+        let entry = self.head;
+        writer.write_encoded_entry(
+            entry.db.into(),
+            entry.key,
+            entry.expires_at_ms,
+            MODULE_TYPE,
+            &[],
+        );
+        let mut encoder = Err(DeserializeError::TOO_SHORT);
+        self.write_items(writer, |item, out| match (item, &mut encoder) {
+            (Item::BloomOutline(bytes), _) => {
+                encoder = BloomOutline::from_bytes(bytes)
+                    .map(|outline| BloomEncoder::start(outline, out));
+            }
+            (Item::Bytes(bytes), Ok(encoder)) => encoder.write(bytes, out),
+            _ => {}
+        })?;
+        encoder.map(drop).map_err(corrupt_value_error)
+    }
+
     fn write_whole(
         &mut self,
         writer: &mut FileWriter,
@@ -178,7 +211,7 @@ impl LargeEntry<'_> {
     fn write_items(
         &mut self,
         writer: &mut FileWriter,
-        encode: impl Fn(Item<'_>, &mut RdbOutput<'_>),
+        mut encode: impl FnMut(Item<'_>, &mut RdbOutput<'_>),
     ) -> Result<(), Fatal> {
         let mut parser = ItemParser::default();
         for part in (self.read_parts)() {

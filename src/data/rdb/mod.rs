@@ -19,13 +19,14 @@
 //! Invariants
 //! - Invalid input gives an error with its offset. Memory use is bounded by `DECOMPRESSION_RATIO_MAX` times the input's
 //!   length plus [`crate::base::limits::BULK_BYTES_MAX`].
-//! - An unsupported value, such as a module's, is skipped and reported, never partially loaded. A value of an embedding
-//!   application's custom type is written as a module value (`custom.rs`).
+//! - An unsupported value, such as that of most modules, is skipped and reported, never partially loaded. `module.rs`
+//!   has the module values that are supported.
 //!
 //! The decoded keys and values are used in `command/` and `tools/`.
 
 mod active_times;
 mod annotate;
+mod bloom;
 mod convert;
 mod custom;
 pub mod file;
@@ -33,6 +34,7 @@ pub mod file;
 mod file_tests;
 mod large_entry;
 mod lzf;
+mod module;
 mod packed;
 mod reader;
 mod receiver;
@@ -51,12 +53,13 @@ pub use convert::Converter;
 pub use custom::custom_load_error;
 pub use file::{Entry, FileReader, Item, SkippedEntry};
 pub use large_entry::{LargeEntry, Parts, corrupt_value_error};
+pub use module::ModuleId;
 pub use reader::{Reader, put_length, put_string};
-pub use receiver::{LostState, TargetServer};
+pub use receiver::{LostState, Modules, TargetServer};
 pub use source::RdbError;
 pub use types::RdbDialect;
 pub use value::{read_value, read_value_with_rules};
-pub use write::{RdbFormat, write_value};
+pub use write::{RdbFormat, is_module_value, write_value};
 pub use writer::FileWriter;
 
 /// The newest supported RDB versions: those of Redis 8.12 and Valkey 9.2.

@@ -10,10 +10,13 @@
 //! | Redis 8.6 | 13 | idempotent stream producers (`XADD .. IDMP`) |
 //! | Redis 8.8 | 14 | pending stream entries without a consumer (`XNACK`) |
 //! | Valkey 9 | 80 | compared with version 11: hash field expiry, as value type 22 |
+//!
+//! A server rejects a whole file for one value of a module that it lacks, and no version implies a module: Redis 8 is
+//! often built without them. So a target has only the [`Modules`] that the operator names.
 
 use crate::data::value::{ConsumerGroup, Stream, StreamId, StreamRules, ValueRef};
 
-use super::custom::MODULE_TYPE;
+use super::module::ModuleId;
 use super::write::{
     HASH_METADATA, STREAM, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3, STREAM_LISTPACKS_4,
     STREAM_LISTPACKS_5, VALKEY_EXPIRING_HASH,
@@ -31,18 +34,53 @@ pub enum TargetServer {
     /// No particular server: all state is kept, in whichever RDB types that takes.
     Lossless,
     /// A Redis that reads up to this RDB version.
-    Redis(u16),
+    Redis(u16, Modules),
     /// A Valkey that reads up to this RDB version.
-    Valkey(u16),
+    Valkey(u16, Modules),
     /// A replica that announces no version: Redis 7.0 or later. Hash field expiry is still sent, because the replica
     /// may be Redis 7.4 or later; an older replica then rejects the snapshot.
-    UnknownRedis,
+    UnknownRedis(Modules),
+}
+
+/// The modules that a target server has loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Modules {
+    pub json: bool,
+    /// Redis' module. Valkey's hashes differently, and has another type.
+    pub bloom: bool,
+}
+
+impl Modules {
+    pub const NONE: Modules = Modules {
+        json: false,
+        bloom: false,
+    };
+
+    /// Parses `json`, `bloom` or both, joined by `+`, or `none`.
+    pub fn from_names(names: &str) -> Option<Modules> {
+        names.split('+').try_fold(Modules::NONE, |modules, name| {
+            match name.to_ascii_lowercase().as_str() {
+                "json" => Some(Modules {
+                    json: true,
+                    ..modules
+                }),
+                "bloom" => Some(Modules {
+                    bloom: true,
+                    ..modules
+                }),
+                "none" => Some(modules),
+                _ => None,
+            }
+        })
+    }
 }
 
 /// A kind of state that is lost because the target server cannot store it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LostState {
     CustomType,
+    Json,
+    Bloom,
     Functions,
     FieldExpiry,
     StreamCounters,
@@ -57,6 +95,12 @@ impl LostState {
     pub fn reason(self) -> &'static str {
         match self {
             LostState::CustomType => "value of an application's custom type (needs quorate)",
+            LostState::Json => {
+                "JSON document (needs the JSON module; see replica-modules and --target)"
+            }
+            LostState::Bloom => {
+                "Bloom filter (needs Redis' Bloom module; see replica-modules and --target)"
+            }
             LostState::Functions => "function library (needs Redis 7.0)",
             LostState::FieldExpiry => "expiry of hash fields (needs Redis 7.4 or Valkey 9)",
             LostState::StreamCounters => {
@@ -99,7 +143,11 @@ fn stream_uses_feature(stream: &Stream, state: LostState) -> bool {
         }),
         LostState::Idempotency => stream.idempotency().is_some(),
         LostState::ReleasedEntries => any_group(&|group| group.released().next().is_some()),
-        LostState::CustomType | LostState::Functions | LostState::FieldExpiry => false,
+        LostState::CustomType
+        | LostState::Json
+        | LostState::Bloom
+        | LostState::Functions
+        | LostState::FieldExpiry => false,
     }
 }
 
@@ -115,22 +163,55 @@ fn parse_release(text: &str) -> Option<(u32, u32)> {
 
 impl TargetServer {
     /// Redis 7.2, the last release that Redis and Valkey share.
-    pub const REDIS_7_2: TargetServer = TargetServer::Redis(ACTIVE_TIME_VERSION);
+    pub const REDIS_7_2: TargetServer = TargetServer::Redis(ACTIVE_TIME_VERSION, Modules::NONE);
 
     /// Redis 8.0.
-    pub const REDIS_8: TargetServer = TargetServer::Redis(EXPIRING_FIELDS_VERSION);
+    pub const REDIS_8: TargetServer = TargetServer::Redis(EXPIRING_FIELDS_VERSION, Modules::NONE);
 
-    /// Parses `redis-X[.Y]` or `valkey-X[.Y]`; plain `redis` or `valkey` means the newest release. Returns `None` for
-    /// an unknown name, or a release before Redis 5.
+    /// Parses `redis-X[.Y]` or `valkey-X[.Y]`; plain `redis` or `valkey` means the newest release. Modules may follow,
+    /// as in `redis-8+json+bloom`. Returns `None` for an unknown name, or a release before Redis 5.
     pub fn from_name(name: &str) -> Option<TargetServer> {
+        let (name, modules) = name.split_once('+').unwrap_or((name, "none"));
         let (product, release) = match name.split_once('-') {
             Some((product, text)) => (product, parse_release(text)?),
             None => (name, (u32::MAX, 0)),
         };
-        match product.to_ascii_lowercase().as_str() {
+        let server = match product.to_ascii_lowercase().as_str() {
             "redis" => TargetServer::from_redis_release(release),
             "valkey" => TargetServer::from_valkey_release(release),
             _ => None,
+        };
+        Some(server?.with_modules(Modules::from_names(modules)?))
+    }
+
+    /// This server with `modules` loaded, as far as it can have them.
+    pub fn with_modules(self, modules: Modules) -> TargetServer {
+        match self {
+            TargetServer::Lossless => self,
+            TargetServer::Redis(version, _) => TargetServer::Redis(version, modules),
+            TargetServer::Valkey(version, _) => TargetServer::Valkey(
+                version,
+                Modules {
+                    bloom: false,
+                    ..modules
+                },
+            ),
+            TargetServer::UnknownRedis(_) => TargetServer::UnknownRedis(modules),
+        }
+    }
+
+    /// What is lost of a module value with this id, or `None` if the target server can load it.
+    pub fn module_loss(self, id: ModuleId) -> Option<LostState> {
+        let modules = match self {
+            TargetServer::Lossless => return None,
+            TargetServer::Redis(_, modules)
+            | TargetServer::Valkey(_, modules)
+            | TargetServer::UnknownRedis(modules) => modules,
+        };
+        match id {
+            ModuleId::BLOOM => (!modules.bloom).then_some(LostState::Bloom),
+            _ if id.has_name_of(ModuleId::JSON_TEXT) => (!modules.json).then_some(LostState::Json),
+            _ => Some(LostState::CustomType),
         }
     }
 
@@ -150,7 +231,7 @@ impl TargetServer {
             ((5, 0), BASE_VERSION),
         ];
         let found = versions.iter().find(|(since, _)| release >= *since);
-        found.map(|(_, version)| TargetServer::Redis(*version))
+        found.map(|(_, version)| TargetServer::Redis(*version, Modules::NONE))
     }
 
     fn from_valkey_release(release: (u32, u32)) -> Option<TargetServer> {
@@ -160,16 +241,16 @@ impl TargetServer {
             ((7, 0), ACTIVE_TIME_VERSION),
         ];
         let found = versions.iter().find(|(since, _)| release >= *since);
-        found.map(|(_, version)| TargetServer::Valkey(*version))
+        found.map(|(_, version)| TargetServer::Valkey(*version, Modules::NONE))
     }
 
     /// The newest Redis RDB version whose types the target server all supports.
     fn redis_rdb_version(self) -> u16 {
         match self {
             TargetServer::Lossless => REDIS_VERSION_MAX,
-            TargetServer::Redis(version) => version,
-            TargetServer::Valkey(_) => ACTIVE_TIME_VERSION,
-            TargetServer::UnknownRedis => FUNCTIONS_VERSION,
+            TargetServer::Redis(version, _) => version,
+            TargetServer::Valkey(..) => ACTIVE_TIME_VERSION,
+            TargetServer::UnknownRedis(_) => FUNCTIONS_VERSION,
         }
     }
 
@@ -178,8 +259,8 @@ impl TargetServer {
     /// header's version.
     pub(super) fn file_header(self) -> Option<String> {
         match self {
-            TargetServer::Lossless | TargetServer::UnknownRedis => None,
-            TargetServer::Valkey(VALKEY_VERSION_MIN..) => {
+            TargetServer::Lossless | TargetServer::UnknownRedis(_) => None,
+            TargetServer::Valkey(VALKEY_VERSION_MIN.., _) => {
                 Some(format!("VALKEY{VALKEY_VERSION_MIN:03}"))
             }
             _ => Some(format!(
@@ -192,14 +273,14 @@ impl TargetServer {
     /// Whether the target server can load every file that Redis or Valkey writes with this RDB version.
     pub fn supports_rdb_version(self, version: u16) -> bool {
         version <= self.redis_rdb_version()
-            || matches!(self, TargetServer::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
+            || matches!(self, TargetServer::Valkey(newest, _) if (VALKEY_VERSION_MIN..=newest).contains(&version))
     }
 
-    /// Whether the target server can load a value of the RDB type `number`.
+    /// Whether the target server can load a value of the RDB type `number`. For a module value, also ask
+    /// [`TargetServer::module_loss`].
     pub fn supports_rdb_type(self, number: u8, dialect: RdbDialect) -> bool {
         let since = match (number, dialect) {
             _ if self == TargetServer::Lossless => return true,
-            (MODULE_TYPE, _) => return false,
             (..=STREAM, _) => BASE_VERSION,
             (..=STREAM_LISTPACKS_2, _) => FUNCTIONS_VERSION,
             (..=STREAM_LISTPACKS_3, _) => ACTIVE_TIME_VERSION,
@@ -224,8 +305,8 @@ impl TargetServer {
     /// The RDB type for a hash with expiring fields, if the target server supports one.
     pub(super) fn expiring_hash_type(self) -> Option<u8> {
         match self {
-            TargetServer::Valkey(VALKEY_VERSION_MIN..) => Some(VALKEY_EXPIRING_HASH),
-            TargetServer::UnknownRedis => Some(HASH_METADATA),
+            TargetServer::Valkey(VALKEY_VERSION_MIN.., _) => Some(VALKEY_EXPIRING_HASH),
+            TargetServer::UnknownRedis(_) => Some(HASH_METADATA),
             _ => (self.redis_rdb_version() >= EXPIRING_FIELDS_VERSION).then_some(HASH_METADATA),
         }
     }
@@ -244,11 +325,10 @@ impl TargetServer {
     /// server cannot load the value at all.
     #[inline]
     pub fn report_losses(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(LostState)) -> bool {
+        let mut can_load = |id| self.module_loss(id).map(&mut *on_loss).is_none();
         match value {
-            ValueRef::Custom(_) if self != TargetServer::Lossless => {
-                on_loss(LostState::CustomType);
-                return false;
-            }
+            ValueRef::Bloom(_) => return can_load(ModuleId::BLOOM),
+            ValueRef::Custom(_) => return can_load(ModuleId::CUSTOM),
             ValueRef::Hash(hash)
                 if !self.supports_field_expiry() && hash.next_expiry_ms().is_some() =>
             {
@@ -292,8 +372,32 @@ mod tests {
             let found = TargetServer::from_name(name).and_then(TargetServer::file_header);
             assert_eq!(found.as_deref(), Some(header), "{name}");
         }
-        for name in ["", "redis-4", "redis-", "redis-x", "valkey-6", "other-7"] {
+        for name in [
+            "", "redis-4", "redis-", "redis-x", "valkey-6", "other-7", "redis+", "redis+x",
+        ] {
             assert_eq!(TargetServer::from_name(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_target_has_only_the_modules_that_its_name_lists() {
+        let (json, bloom) = (Some(LostState::Json), Some(LostState::Bloom));
+        for (name, expected) in [
+            ("redis-8.8", [json, bloom]),
+            ("redis-7.2+bloom", [json, None]),
+            ("redis+json+bloom", [None, None]),
+            ("valkey-9+json+bloom", [None, bloom]),
+        ] {
+            let target = TargetServer::from_name(name).unwrap();
+            assert_eq!(
+                [ModuleId::JSON_TEXT, ModuleId::BLOOM].map(|id| target.module_loss(id)),
+                expected,
+                "{name}"
+            );
+            assert_eq!(
+                target.module_loss(ModuleId::CUSTOM),
+                Some(LostState::CustomType)
+            );
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::data::value::{
 use crate::net::resp::{parse_double, parse_int};
 
 use super::DECOMPRESSION_RATIO_MAX;
-use super::custom::{MODULE_TYPE, read_custom};
+use super::module::{MODULE_TYPE, read_module_value};
 use super::packed::{decode_intset, decode_listpack, decode_ziplist, decode_zipmap};
 use super::reader::Reader;
 use super::stream::{StreamFormat, read_stream};
@@ -28,8 +28,7 @@ pub fn read_value_with_rules(
     limits: &EncodingLimits,
     rules: StreamRules,
 ) -> Option<Value> {
-    let inflated_max = BULK_BYTES_MAX + content.len().saturating_mul(DECOMPRESSION_RATIO_MAX);
-    let mut reader = Reader::new(content, inflated_max);
+    let mut reader = value_reader(content);
     let from = &mut reader;
     let value = match (from.byte()?, dialect) {
         (0, _) => Text::from_bytes_detect_int(&from.string()?).into_value(),
@@ -38,7 +37,7 @@ pub fn read_value_with_rules(
         (3, _) => read_sorted_set(from, read_text_score, limits)?,
         (4, _) | (31, RdbDialect::Redis) => build_hash(&read_strings(from, 2)?, limits)?,
         (5, _) => read_sorted_set(from, |from| from.array().map(f64::from_le_bytes), limits)?,
-        (MODULE_TYPE, _) => read_custom(from)?.into_value(),
+        (MODULE_TYPE, _) => read_module_value(from).ok()?,
         (9, _) => build_hash(&read_compact(from, decode_zipmap)?, limits)?,
         (10, _) => build_list(&read_compact(from, decode_ziplist)?, limits),
         (11, _) => build_set(&read_compact(from, decode_intset)?, limits)?,
@@ -84,6 +83,12 @@ pub fn read_value_with_rules(
         _ => return None,
     };
     (reader.is_empty() && !value.is_empty_collection()).then_some(value)
+}
+
+/// A reader with the decompression budget of one value.
+pub(super) fn value_reader(content: &[u8]) -> Reader<'_> {
+    let inflated_max = BULK_BYTES_MAX + content.len().saturating_mul(DECOMPRESSION_RATIO_MAX);
+    Reader::new(content, inflated_max)
 }
 
 /// Reads a count, then `count * strings_per_element` strings.
@@ -375,7 +380,7 @@ mod tests {
                     .collect()
             }
             Value::Stream(stream) => render_stream(stream),
-            Value::Custom(custom) => vec![custom.name().to_string()],
+            other => vec![other.type_name().to_string()],
         };
         words.join(" ")
     }

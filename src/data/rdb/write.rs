@@ -7,8 +7,10 @@ use crate::data::value::{
     StreamId, StringRef, ValueRef,
 };
 
-use super::custom::{MODULE_TYPE, write_custom};
+use super::bloom::write_bloom;
+use super::custom::write_custom;
 use super::lzf::Compressor;
+use super::module::MODULE_TYPE;
 use super::packed::ListpackWriter;
 use super::reader::{put_length, put_number, put_string};
 use super::receiver::TargetServer;
@@ -119,6 +121,11 @@ pub fn write_value(value: ValueRef<'_>, format: RdbFormat, out: &mut Vec<u8>) {
     write_content(value, format, &mut out);
 }
 
+/// Whether Redis needs a module for the value.
+pub fn is_module_value(value: ValueRef<'_>) -> bool {
+    rdb_type(value, RdbFormat::Redis5) == MODULE_TYPE
+}
+
 pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
     match value {
         ValueRef::String(_) => STRING,
@@ -126,7 +133,7 @@ pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
         ValueRef::Set(_) => SET,
         ValueRef::Hash(hash) => hash_rdb_type(hash, format),
         ValueRef::SortedSet(_) => SORTED_SET,
-        ValueRef::Custom(_) => MODULE_TYPE,
+        ValueRef::Bloom(_) | ValueRef::Custom(_) => MODULE_TYPE,
         ValueRef::Stream(stream) => stream_rdb_type(stream, format),
     }
 }
@@ -179,6 +186,7 @@ pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut Rd
             }
         }
         ValueRef::Stream(stream) => write_stream(stream, format, out),
+        ValueRef::Bloom(filter) => write_bloom(filter, out),
         ValueRef::Custom(custom) => write_custom(custom, out),
     }
 }

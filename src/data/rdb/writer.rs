@@ -8,7 +8,7 @@ use crate::data::value::chunk::EntryHead;
 
 use super::lzf::Compressor;
 use super::reader::{put_length, put_string};
-use super::receiver::{LostState, TargetServer};
+use super::receiver::{LostState, Modules, TargetServer};
 use super::write::{RdbFormat, RdbOutput, STREAM_LISTPACKS_3, rdb_type, write_content};
 use super::{BASE_VERSION, CHECKSUM, FUNCTIONS_VERSION, active_times};
 
@@ -117,7 +117,7 @@ impl FileWriter {
                 )
         {
             self.write_aux(active_times::AUX_FIELD_NAME, &active_times::encode(stream));
-            format = RdbFormat::ForServer(TargetServer::Redis(FUNCTIONS_VERSION));
+            format = RdbFormat::ForServer(TargetServer::Redis(FUNCTIONS_VERSION, Modules::NONE));
             kind = rdb_type(value, format);
         }
         self.write_encoded_entry(db, key, expires_at_ms, kind, &[]);

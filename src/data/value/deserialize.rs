@@ -3,7 +3,8 @@
 use super::field::{ByteReader, DeserializeError};
 use super::items::{Head, Item, ItemCursor, ItemParser, Kind};
 use super::{
-    Custom, EncodingLimits, Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant,
+    Bloom, BloomOutline, Custom, EncodingLimits, Hash, List, Set, SortedSet, Stream, Text, Value,
+    ValueVariant,
 };
 
 /// A value whose items are being read. The second field is the serialized byte of flags.
@@ -15,6 +16,8 @@ enum PartialValue {
     SortedSet(SortedSet, u8),
     /// The second field says whether the tail has idempotent producers.
     Stream(Box<Stream>, bool),
+    /// The second field is the number of bytes that the bitmaps have received.
+    Bloom(Box<Bloom>, usize),
     Custom,
 }
 
@@ -30,6 +33,7 @@ impl PartialValue {
                 Box::new(Stream::from_header(header)),
                 header.has_idempotency,
             ),
+            Kind::Bloom => PartialValue::Bloom(Box::default(), 0),
             Kind::Custom => PartialValue::Custom,
         }
     }
@@ -58,6 +62,13 @@ impl PartialValue {
                 set.insert(member, score, limits);
             }
             (PartialValue::Stream(stream, _), Item::Block(block)) => stream.push_block(block)?,
+            (PartialValue::Bloom(filter, _), Item::BloomOutline(outline)) => {
+                **filter = Bloom::from_outline(BloomOutline::from_bytes(outline)?);
+            }
+            (PartialValue::Bloom(filter, position), Item::Bytes(bytes)) => {
+                filter.write_at(*position, bytes)?;
+                *position += bytes.len();
+            }
             _ => unreachable!("the head determines both the value and its items"),
         }
         Ok(())
@@ -75,6 +86,12 @@ impl PartialValue {
             PartialValue::Stream(mut stream, has_idempotency) => {
                 stream.deserialize_tail(tail, has_idempotency)?;
                 Value::Stream(stream)
+            }
+            PartialValue::Bloom(filter, position) => {
+                if position == 0 || position != filter.bitmap_bytes() {
+                    return Err(DeserializeError("a Bloom filter lacks bytes"));
+                }
+                Value::Bloom(filter)
             }
             PartialValue::Custom => Custom::deserialize(tail)?.into_value(),
         })

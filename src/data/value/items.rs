@@ -7,8 +7,8 @@ use super::field::{ByteReader, DeserializeError};
 use super::hash::FLAG_HAS_EXPIRIES;
 use super::stream::{StreamBlock, StreamHeader};
 use super::type_tag::{
-    TYPE_CUSTOM, TYPE_HASH, TYPE_IDEMPOTENT_STREAM, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET,
-    TYPE_STREAM, TYPE_STRING,
+    TYPE_BLOOM, TYPE_CUSTOM, TYPE_HASH, TYPE_IDEMPOTENT_STREAM, TYPE_LIST, TYPE_SET,
+    TYPE_SORTED_SET, TYPE_STREAM, TYPE_STRING,
 };
 
 /// A value's type, with what precedes its items.
@@ -20,6 +20,7 @@ pub enum Kind {
     Hash { flags: u8 },
     SortedSet { flags: u8 },
     Stream(StreamHeader),
+    Bloom,
     Custom,
 }
 
@@ -27,12 +28,12 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy)]
 pub struct Head {
     pub kind: Kind,
-    /// The number of a string's bytes, a collection's elements or a stream's blocks.
+    /// The number of a string's or Bloom filter's bytes, a collection's elements or a stream's blocks.
     pub count: usize,
 }
 
 pub enum Item<'b> {
-    /// Some of a string's bytes.
+    /// Some bytes of a string, or of a Bloom filter's bitmaps.
     Bytes(&'b [u8]),
     /// An element of a list, or a member of a set.
     Element(&'b [u8]),
@@ -41,6 +42,8 @@ pub enum Item<'b> {
     FieldExpiry(&'b [u8], u64),
     Scored(&'b [u8], f64),
     Block(StreamBlock),
+    /// A Bloom filter's encoded outline, which precedes its bytes.
+    BloomOutline(&'b [u8]),
 }
 
 impl Head {
@@ -63,6 +66,7 @@ impl Head {
             },
             TYPE_STREAM => Kind::Stream(StreamHeader::deserialize(reader, false)?),
             TYPE_IDEMPOTENT_STREAM => Kind::Stream(StreamHeader::deserialize(reader, true)?),
+            TYPE_BLOOM => Kind::Bloom,
             TYPE_CUSTOM => Kind::Custom,
             _ => return Err(DeserializeError("unknown kind")),
         };
@@ -84,6 +88,7 @@ pub(super) struct ItemCursor {
     head: Head,
     remaining: usize,
     is_in_expiries: bool,
+    is_at_outline: bool,
 }
 
 impl ItemCursor {
@@ -92,6 +97,7 @@ impl ItemCursor {
             head,
             remaining: head.count,
             is_in_expiries: false,
+            is_at_outline: matches!(head.kind, Kind::Bloom),
         }
     }
 
@@ -108,7 +114,11 @@ impl ItemCursor {
             return Ok(None);
         }
         let item = match self.head.kind {
-            Kind::String | Kind::Custom => {
+            Kind::Bloom if self.is_at_outline => {
+                self.is_at_outline = false;
+                return Ok(Some(Item::BloomOutline(reader.field()?)));
+            }
+            Kind::String | Kind::Bloom | Kind::Custom => {
                 let bytes = reader.take(self.remaining.min(reader.rest().len()).max(1))?;
                 self.remaining -= bytes.len();
                 return Ok(Some(Item::Bytes(bytes)));

@@ -16,6 +16,7 @@
 //!
 //! Commands are in `command/`, and key expiry is in `data/keyspace/`.
 
+mod bloom;
 pub mod chunk;
 pub mod custom;
 mod defrag;
@@ -48,6 +49,7 @@ mod type_tag;
 mod view;
 mod zset;
 
+pub use bloom::{Bloom, BloomHash, BloomLayer, BloomOutline, BloomParameters, GrowthError};
 pub use custom::{Custom, CustomType};
 pub use defrag::Relocator;
 pub use deserialize::ValueBuilder;
@@ -65,7 +67,7 @@ pub use patch::{PatchBudget, PatchWriter, Patchable};
 pub use patch_reader::Patch;
 pub use receipt::{Fingerprint, Receipt};
 pub use sample::SampleRound;
-pub use serialize::string_from_serialized;
+pub use serialize::{is_module_type, string_from_serialized};
 pub use set::Set;
 pub use stream::{
     ClaimParameters, ClaimResult, Consumer, ConsumerGroup, IdempotencyState, PendingEntry,
@@ -85,6 +87,7 @@ pub enum Value {
     Hash(Hash),
     SortedSet(SortedSet),
     Stream(Box<Stream>),
+    Bloom(Box<Bloom>),
     /// A type defined by the embedding application.
     Custom(Box<Custom>),
 }
@@ -100,6 +103,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::SortedSet(set) => ValueRef::SortedSet(set),
             Value::Stream(stream) => ValueRef::Stream(stream),
+            Value::Bloom(filter) => ValueRef::Bloom(filter),
             Value::Custom(custom) => ValueRef::Custom(custom),
         }
     }
@@ -123,6 +127,7 @@ impl Value {
             Value::Hash(hash) => hash.heap_bytes(),
             Value::SortedSet(set) => set.heap_bytes(),
             Value::Stream(stream) => stream.heap_bytes(),
+            Value::Bloom(filter) => filter.heap_bytes(),
             Value::Custom(custom) => custom.heap_bytes(),
         }
     }

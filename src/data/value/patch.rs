@@ -15,6 +15,7 @@
 //! | sorted set | the same | position, member, score |
 //! | list | encoding byte | a splice, whose items are elements |
 //! | stream | the serialized header | a splice, whose items are blocks |
+//! | Bloom filter | the outline as a field | position, bytes as a field |
 //!
 //! A splice is the index and the number of the items that it removes, the number that it inserts, and those. The last
 //! patch of a stream's sweep ends with the index `u32::MAX`, the serialized type, and what follows the blocks in the

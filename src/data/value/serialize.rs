@@ -2,7 +2,7 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | type: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 custom, 7 stream with idempotent producers |
+//! | 1 | type: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 custom, 7 stream with idempotent producers, 9 Bloom filter |
 //! | .. | content, described below; unless stated otherwise, every count and length is a 32-bit little-endian number |
 //!
 //! Below, a *field* is a length-prefixed byte string, as `put_field` writes it. A string value is one such field.
@@ -32,13 +32,19 @@
 //! messages. Each message consists of its producer's name (empty if the same as in the previous message), its
 //! idempotent id and its entry id. The producers may be in any order.
 //!
+//! A Bloom filter consists of the total length of its bitmaps, its outline (a field; see `bloom/outline.rs`), and the
+//! bitmaps.
+//!
 //! A custom value (a type defined by the embedding application) consists of its type name (a field), its format version
 //! (4 bytes) and its content (a field).
 //!
 //! Changing this layout requires a new [`CHUNK_VERSION`](super::chunk::CHUNK_VERSION).
 
 use super::field::{ByteReader, put_field};
-use super::type_tag::{TYPE_CUSTOM, TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STRING};
+use super::type_tag::{
+    TYPE_BLOOM, TYPE_CUSTOM, TYPE_HASH, TYPE_IDEMPOTENT_STREAM, TYPE_LIST, TYPE_SET,
+    TYPE_SORTED_SET, TYPE_STRING,
+};
 use super::{StringRef, Value, ValueRef};
 
 impl ValueRef<'_> {
@@ -69,12 +75,20 @@ impl ValueRef<'_> {
                 out.push(stream.serialized_type());
                 stream.serialize(out);
             }
+            ValueRef::Bloom(filter) => filter.serialize(out),
             ValueRef::Custom(custom) => {
                 out.push(TYPE_CUSTOM);
                 custom.serialize(out);
             }
         }
     }
+}
+
+/// Whether a serialized value is a JSON document or a Bloom filter, which no group below cluster version 4 may store.
+pub fn is_module_type(serialized: &[u8]) -> bool {
+    serialized
+        .first()
+        .is_some_and(|tag| (TYPE_IDEMPOTENT_STREAM + 1..=TYPE_BLOOM).contains(tag))
 }
 
 /// Borrows the string from a serialized value. `None` if the value is not a string.

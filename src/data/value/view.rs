@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::net::resp::{Reply, parse_int};
 
-use super::{Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
+use super::{Bloom, Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 
 /// The length of the longest string that Redis encodes as `embstr`.
 const EMBSTR_BYTES_MAX: usize = 44;
@@ -123,6 +123,7 @@ pub enum ValueRef<'v> {
     Hash(&'v Hash),
     SortedSet(&'v SortedSet),
     Stream(&'v Stream),
+    Bloom(&'v Bloom),
     Custom(&'v Custom),
 }
 
@@ -136,6 +137,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(_) => "hash",
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
+            ValueRef::Bloom(_) => Bloom::TYPE_NAME,
             ValueRef::Custom(custom) => custom.name(),
         }
     }
@@ -150,14 +152,17 @@ impl ValueRef<'_> {
             ValueRef::SortedSet(set) => set.encoding(),
             ValueRef::Stream(_) => "stream",
             // Redis reports module values as `raw` too.
-            ValueRef::Custom(_) => "raw",
+            ValueRef::Bloom(_) | ValueRef::Custom(_) => "raw",
         }
     }
 
     /// Whether the value is an empty collection, whose key must be deleted. False for streams and custom values.
     pub fn is_empty_collection(self) -> bool {
         match self {
-            ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => false,
+            ValueRef::String(_)
+            | ValueRef::Stream(_)
+            | ValueRef::Bloom(_)
+            | ValueRef::Custom(_) => false,
             ValueRef::List(list) => list.is_empty(),
             ValueRef::Set(set) => set.is_empty(),
             ValueRef::Hash(hash) => hash.is_empty(),
@@ -165,8 +170,8 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The value's size in elements, equal on every replica. A string counts as one element per 64 bytes. A custom
-    /// value counts as one element, since only application code processes it.
+    /// The value's size in elements, equal on every replica. A string or Bloom filter counts as one element per 64
+    /// bytes. A custom value counts as one element, since only application code processes it.
     pub fn element_count(self) -> usize {
         match self {
             ValueRef::String(string) => string.len() / 64,
@@ -175,6 +180,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.len(),
             ValueRef::SortedSet(set) => set.len(),
             ValueRef::Stream(stream) => stream.len(),
+            ValueRef::Bloom(filter) => filter.bitmap_bytes() / 64,
             ValueRef::Custom(_) => 1,
         }
     }
@@ -188,6 +194,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.clone().into_value(),
             ValueRef::SortedSet(set) => set.clone().into_value(),
             ValueRef::Stream(stream) => stream.clone().into_value(),
+            ValueRef::Bloom(filter) => filter.clone().into_value(),
             ValueRef::Custom(custom) => custom.clone().into_value(),
         }
     }
@@ -202,10 +209,11 @@ pub enum NonStringType {
     Hash,
     SortedSet,
     Stream,
+    Bloom,
     Custom,
 }
 
-/// A list, set, hash, sorted set, stream or custom value. A keyspace entry stores these by pointer.
+/// A value other than a string. A keyspace entry stores these by pointer.
 ///
 /// # Safety
 /// `TYPE` must be unique to the implementor, since a keyspace entry casts its pointer based on `TYPE` alone.

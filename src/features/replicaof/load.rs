@@ -18,7 +18,8 @@ use crate::net::resp_client::{RdbTrailer, RespClient};
 use super::Cluster;
 use super::batch::Batch;
 use super::translate::{
-    clamp_db_index, emit_append_commands, encode_mutation, missing_database_reason,
+    clamp_db_index, emit_append_commands, encode_mutation, encode_mutation_for_version,
+    missing_database_reason,
 };
 
 /// How often a keepalive is sent to the source while loading.
@@ -103,7 +104,7 @@ fn load_items<'r>(
                 }
             }
             Item::Entry(entry) => {
-                if let Err(reason) = add_commands_for_key(&entry, dialect, &mut batch) {
+                if let Err(reason) = add_commands_for_key(cluster, &entry, dialect, &mut batch) {
                     tracing::warn!("full sync skipped a key: {reason}");
                     batch.count_dropped_write("unreadable value in the snapshot");
                 }
@@ -161,6 +162,7 @@ fn load_items<'r>(
 /// Adds the commands that recreate one key of the snapshot to `batch`. The key's database number must be below
 /// `DATABASES`.
 fn add_commands_for_key(
+    cluster: &impl Cluster,
     entry: &Entry<'_>,
     dialect: RdbDialect,
     batch: &mut Batch,
@@ -171,13 +173,22 @@ fn add_commands_for_key(
         let value = read_value(entry.content, dialect, &limits);
         value.ok_or_else(|| format!("corrupt value of '{}'", entry.key.escape_ascii()))
     };
-    if entry.is_continuation {
-        return emit_append_commands(entry.key, &value()?, &mut |words| {
-            batch.push(encode_mutation(words, db)?);
-            Ok(())
-        });
-    }
     let expires_at_ms = entry.expires_at_ms.to_string();
+    if entry.is_continuation || entry.is_large_bloom_filter() {
+        emit_append_commands(entry.key, &value()?, &mut |words| {
+            batch.push(encode_mutation_for_version(words, db, || {
+                cluster.version()
+            })?);
+            Ok(())
+        })?;
+        if !entry.is_continuation && entry.expires_at_ms != 0 {
+            batch.push(encode_mutation(
+                &[b"PEXPIREAT", entry.key, expires_at_ms.as_bytes()],
+                db,
+            )?);
+        }
+        return Ok(());
+    }
     if entry.content.first() == Some(&0) {
         let Value::String(text) = value()? else {
             return Err("corrupt string value".into());

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use crate::base::limits::{ARGS_MAX_VERSION_1, DATABASES};
 use crate::catalog::{Feature, version};
 use crate::command::{Flags, Route, Spec, mutation, table};
-use crate::data::value::{Value, ValueRef};
+use crate::data::value::{Bloom, Value, ValueRef};
 use crate::net::resp::parse_int;
 
 /// The approximate size limit of each command that [`emit_append_commands`] generates.
@@ -174,10 +174,11 @@ pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>
     None
 }
 
-/// Calls `each` with the commands that add a value's elements to an existing collection.
+/// Calls `each` with the commands that add a value's elements to an existing collection. Those for a Bloom filter
+/// replace it, so its key must not hold another type.
 ///
 /// # Errors
-/// `each` fails, or the value is not a list, set, hash or sorted set.
+/// `each` fails, or the value is not a list, set, hash, sorted set or Bloom filter.
 pub fn emit_append_commands(
     key: &[u8],
     value: &Value,
@@ -221,10 +222,28 @@ pub fn emit_append_commands(
                 each,
             )
         }
+        ValueRef::Bloom(filter) => emit_bloom_chunks(key, filter, each),
         ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => {
             Err(format!("the value of '{}' is invalid", key.escape_ascii()))
         }
     }
+}
+
+fn emit_bloom_chunks(key: &[u8], filter: &Bloom, each: &mut CommandSink<'_>) -> Result<(), String> {
+    each(&[b"BF.LOADCHUNK", key, b"1", &filter.outline().to_bytes()])?;
+    let mut position = 0;
+    while let chunk @ [_, ..] = filter.chunk_at(position) {
+        position += chunk.len();
+        if chunk.iter().any(|byte| *byte != 0) {
+            each(&[
+                b"BF.LOADCHUNK",
+                key,
+                (position + 1).to_string().as_bytes(),
+                chunk,
+            ])?;
+        }
+    }
+    Ok(())
 }
 
 fn emit_chunked<'e, const N: usize>(

@@ -4,6 +4,7 @@ use crate::base::metrics;
 use crate::catalog::{CatalogChange, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
 use crate::command::acl_replies::config_file_line;
+use crate::command::session::module_list;
 use crate::command::{CATALOG_CHANGE_ID, command, configure, mutation};
 use crate::features::eventual;
 use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
@@ -48,7 +49,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("config|rewrite", config_rewrite),
     ("info", info),
     ("module|list", |_, client, _| {
-        reply_now(client, Ok(Reply::Array(Vec::new())))
+        reply_now(client, Ok(module_list()))
     }),
     ("save", |engine, client, request| {
         let query = CoreRequest::Checkpoint(SaveKind::Foreground);

@@ -169,6 +169,7 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         args,
         &client.session,
         (engine.core, id),
+        &engine.config,
     ) {
         Ok(sync) => {
             // Record `SYNC`, which `redis-cli --rdb` sends, as a command that a split would affect. `PSYNC` replicas

@@ -13,7 +13,7 @@ fn request(resume_from: Option<(String, u64)>) -> StreamRequest {
         address: "here".into(),
         port: 1,
         uses_psync: true,
-        receiver: TargetServer::UnknownRedis,
+        receiver: TargetServer::UnknownRedis(crate::data::rdb::Modules::NONE),
         connection: (0, 7),
     }
 }

@@ -61,7 +61,7 @@ fn unsupported_commands_reply_not_supported() {
         "VCARD k",
         "ARGET k 0",
         "TS.GET k",
-        "BF.ADD k v",
+        "CF.ADD k v",
     ] {
         let reply = client.run(request).text();
         assert!(reply.contains("is not supported by quorate"), "{reply}");

@@ -52,7 +52,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("LATENCY GRAPH nosuch", "-ERR No samples available for event 'nosuch'"), ("LATENCY HISTOGRAM debug", "[debug [calls :* histogram_usec *]]"), ("LATENCY STAGES", "[queue [count :*"),
     ("LATENCY RESET nosuch", ":0"), ("LATENCY RESET command", ":1"), ("LATENCY RESET", ":*"), ("LATENCY DOCTOR", "*"),
     ("MEMORY USAGE k", ":*"), ("MEMORY USAGE nosuch", "nil"), ("MEMORY STATS", "[peak.allocated :* startup.allocated :* fragmentation.bytes :*]"), ("MEMORY DOCTOR", "*.\n"),
-    ("MEMORY PURGE", "OK"), ("MEMORY MALLOC-STATS", "Stats not supported for the current allocator"), ("MODULE LIST", "[]"),
+    ("MEMORY PURGE", "OK"), ("MEMORY MALLOC-STATS", "Stats not supported for the current allocator"), ("MODULE LIST", "[[name ReJSON ver :80800 *] [name bf ver :80800 *]]"),
     ("CLUSTER INFO", "*cluster_state:ok*"), ("CLUSTER SLOTS", "[[:0 :16383 [127.0.0.1 :* * []]]]"), ("CLUSTER SHARDS", "[[slots [:0 :16383] nodes [[id *]]]]"), ("CLUSTER NODES", "* myself,master * connected 0-16383*"),
     ("CLUSTER LINKS", "[]"), ("CLUSTER REPLICAS x", "-ERR Unknown node"), ("CLUSTER SLAVES x", "-ERR Unknown node"), ("CLUSTER MYID", "*"), ("CLUSTER MYSHARDID", "*"), ("CLUSTER KEYSLOT foo", ":12182"), ("CLUSTER COUNTKEYSINSLOT 12182", ":0"), ("CLUSTER GETKEYSINSLOT 7629 9", "[k]"),
     ("RAFT LEADER", "127.0.0.1:*"), ("RAFT STATE", "leader"), ("RAFT STATS", "[node_id *]"), ("RAFT PEERS", "[[id *]]"), ("RAFT DIGEST", "[state *]"),

@@ -2,6 +2,7 @@
 
 mod acl;
 mod blocking;
+mod bloom;
 mod differences;
 mod differential;
 mod every_command;

@@ -24,6 +24,7 @@ fn fill_both(connection: &mut Connection) {
             (_, n) => format!("APPEND {tag}text {n}{padding}"),
         });
         connection.run(&format!("XGROUP CREATE {tag}stream workers 0"));
+        connection.run(&format!("BF.RESERVE {tag}filter 0.01 200000"));
     }
 }
 
@@ -46,6 +47,7 @@ fn changes(tag: &str, n: usize) -> Vec<String> {
         format!("XREADGROUP GROUP workers one COUNT 1 STREAMS {tag}stream >"),
         format!("SETRANGE {tag}text {} {n}", 200 * old),
         format!("APPEND {tag}text {n}"),
+        format!("BF.ADD {tag}filter {n}"),
     ]
 }
 
@@ -60,6 +62,7 @@ fn contents(connection: &mut Connection, tag: &str) -> Vec<Value> {
         format!("XRANGE {tag}stream - +"),
         format!("XINFO GROUPS {tag}stream"),
         format!("GET {tag}text"),
+        format!("DUMP {tag}filter"),
     ];
     connection.pipeline(&reads).unwrap()
 }

@@ -11,6 +11,7 @@
 //! The low 14 bits of an element's hash select a register. The element's value is 1 plus the number of trailing zeros
 //! in the remaining bits. Each register holds the highest value among its elements.
 
+use crate::base::murmur::murmur_hash64;
 use crate::net::resp::Error;
 
 use super::{dense, simd, sparse};
@@ -61,7 +62,7 @@ pub struct RegisterUpdate {
 impl RegisterUpdate {
     #[inline]
     pub fn for_element(element: &[u8]) -> RegisterUpdate {
-        let hash = murmur_hash64(element);
+        let hash = murmur_hash64(element, MURMUR_SEED);
         // Set a sentinel bit above the remaining bits, to bound the number of trailing zeros.
         let rest = hash >> REGISTER_INDEX_BITS | 1 << (u64::BITS - REGISTER_INDEX_BITS);
         RegisterUpdate {
@@ -197,24 +198,4 @@ fn header(encoding: HllEncoding) -> Vec<u8> {
     bytes[ENCODING_OFFSET] = encoding as u8;
     bytes[HEADER_BYTES - 1] = STALE_COUNT_FLAG;
     bytes
-}
-
-/// MurmurHash64A, the 64-bit variant of Austin Appleby's MurmurHash2.
-#[inline]
-fn murmur_hash64(bytes: &[u8]) -> u64 {
-    const MULTIPLIER: u64 = 0xC6A4_A793_5BD1_E995;
-    const SHIFT: u32 = 47;
-    let mix = |word: u64| word ^ word >> SHIFT;
-    let mut hash = MURMUR_SEED ^ (bytes.len() as u64).wrapping_mul(MULTIPLIER);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let word = mix(u64::from_le_bytes(*word).wrapping_mul(MULTIPLIER)).wrapping_mul(MULTIPLIER);
-        hash = (hash ^ word).wrapping_mul(MULTIPLIER);
-    }
-    if !rest.is_empty() {
-        let mut word = [0; 8];
-        word[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(MULTIPLIER);
-    }
-    mix(mix(hash).wrapping_mul(MULTIPLIER))
 }

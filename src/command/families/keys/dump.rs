@@ -8,12 +8,13 @@ use crate::command::expiry::invalid_time_error;
 use crate::command::mutation;
 use crate::command::spec::Outcome;
 use crate::data::rdb::{
-    RdbFormat, append_footer, custom_load_error, min_version_for_payload, read_value_with_rules,
-    strip_footer, write_value,
+    ModuleId, RdbFormat, append_footer, custom_load_error, min_version_for_payload,
+    read_value_with_rules, strip_footer, write_value,
 };
 use crate::data::value::{ByteReader, Value, ValueRef};
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
+use super::super::bloom::SizeLimit;
 use super::super::stream;
 
 const BAD_FOOTER_ERROR: Error =
@@ -43,6 +44,10 @@ pub fn dump_payload_as(value: ValueRef<'_>, format: RdbFormat) -> Vec<u8> {
 
 fn decode_payload(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
     let (content, rdb_format) = strip_footer(dump).ok_or(BAD_FOOTER_ERROR)?;
+    let is_module_type = ModuleId::of_content(content).is_some_and(|id| id != ModuleId::CUSTOM);
+    if is_module_type && !context.supports(Feature::ModuleTypes) {
+        return Err(BAD_FORMAT_ERROR);
+    }
     let limits = context.catalog.encodings();
     let value = read_value_with_rules(content, rdb_format, limits, stream::rules(context));
     value.ok_or_else(|| match custom_load_error(content) {
@@ -135,6 +140,9 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         true => decode_legacy_payload(args.get(3))?,
         false => decode_payload(args.get(3), context)?,
     };
+    if let Value::Bloom(filter) = &value {
+        SizeLimit::of(context).check(filter.bitmap_bytes())?;
+    }
     let expires_at_ms = match ttl_ms {
         0 => 0,
         _ if options.is_absolute_ttl => ttl_ms,
@@ -222,7 +230,7 @@ mod tests {
     }
 
     /// Commands that create small values of every type and encoding.
-    const SETUP_COMMANDS: [&str; 9] = [
+    const SETUP_COMMANDS: [&str; 10] = [
         "SET k 12345",
         "SETRANGE k 30 tail",
         "RPUSH k a 1 b \"\" a",
@@ -232,6 +240,7 @@ mod tests {
         "ZADD k 1 a 2.5 b -inf c",
         "ZADD k 0 a 0 b",
         "XADD k 5-1 field value other 1",
+        "BF.INSERT k CAPACITY 2 ITEMS a b c",
     ];
 
     #[test]
@@ -309,6 +318,8 @@ mod tests {
             "XADD k MAXLEN 1 * field x",
             "XREVRANGE k + -",
             "XDEL k 5-1",
+            "BF.MADD k a x y z",
+            "BF.INFO k",
             "APPEND k x",
             "TYPE k",
             "OBJECT ENCODING k",

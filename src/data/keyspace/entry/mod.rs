@@ -28,12 +28,12 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
 use crate::data::value::{
-    Hash, Indivisible, List, NonStringValue, Patchable, Relocator, Set, SortedSet, Stream,
+    Bloom, Hash, Indivisible, List, NonStringValue, Patchable, Relocator, Set, SortedSet, Stream,
     StringRef, Text, Value, ValueSnapshot, ValueVariant,
 };
 
 use shape::{
-    CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY,
+    BLOOM, CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY,
     HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, STREAM,
     VERSION_SHIFT, WORD_BYTES, fits_inline, is_wide_version, pack_version, required_field_flags,
 };
@@ -336,6 +336,7 @@ impl Entry {
             SET => self.add_structure_to_snapshot::<Set>(snapshot),
             HASH => self.add_structure_to_snapshot::<Hash>(snapshot),
             SORTED_SET => self.add_structure_to_snapshot::<SortedSet>(snapshot),
+            BLOOM => self.add_structure_to_snapshot::<Bloom>(snapshot),
             _ => self.add_structure_to_snapshot::<Stream>(snapshot),
         }
     }
@@ -356,6 +357,7 @@ impl Entry {
             SET => self.structure_mut::<Set>()?,
             HASH => self.structure_mut::<Hash>()?,
             SORTED_SET => self.structure_mut::<SortedSet>()?,
+            BLOOM => self.structure_mut::<Bloom>()?,
             _ => self.structure_mut::<Stream>()?,
         })
     }
@@ -407,13 +409,14 @@ impl Entry {
     /// The value must be a structure, and only one of the two copies may be dropped.
     unsafe fn copy_structure_bitwise(&self) -> Value {
         let entry = self.view();
-        // SAFETY: the type tag identifies the type. Streams and custom values come from `Box::into_raw`.
+        // SAFETY: the type tag identifies the type. Boxed values come from `Box::into_raw`.
         unsafe {
             match entry.shape().type_tag {
                 LIST => Value::List(ptr::read(entry.non_string_value_ptr())),
                 SET => Value::Set(ptr::read(entry.non_string_value_ptr())),
                 HASH => Value::Hash(ptr::read(entry.non_string_value_ptr())),
                 SORTED_SET => Value::SortedSet(ptr::read(entry.non_string_value_ptr())),
+                BLOOM => Value::Bloom(Box::from_raw(entry.heap_ptr())),
                 CUSTOM => Value::Custom(Box::from_raw(entry.heap_ptr())),
                 _ => Value::Stream(Box::from_raw(entry.heap_ptr())),
             }
@@ -448,6 +451,11 @@ impl Entry {
                 // SAFETY: the type tag identifies the type.
                 unsafe { self.relocate_box::<Stream>(relocator) };
                 self.defrag_structure::<Stream>(cursor, relocator)
+            }
+            BLOOM => {
+                // SAFETY: the type tag identifies the type.
+                unsafe { self.relocate_box::<Bloom>(relocator) };
+                self.defrag_structure::<Bloom>(cursor, relocator)
             }
             // Inline values move with the entry, and custom values manage their own memory.
             _ => None,

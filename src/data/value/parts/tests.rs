@@ -3,8 +3,9 @@
 use super::*;
 use crate::data::value::chunk::{self, ChunkReader, EntryHead, Record, ValueStart};
 use crate::data::value::{
-    ByteReader, ConsumerGroup, EncodingLimits, Hash, List, PartJoiner, Set, SortedSet, Stream,
-    StreamId, StreamRules, Text, TrimOptions, TrimThreshold, Value, ValueBuilder, ValueVariant,
+    Bloom, ByteReader, ConsumerGroup, EncodingLimits, Hash, List, PartJoiner, Set, SortedSet,
+    Stream, StreamId, StreamRules, Text, TrimOptions, TrimThreshold, Value, ValueBuilder,
+    ValueVariant,
 };
 use crate::rt::test_rng::{TestRng, scaled_rounds};
 
@@ -300,6 +301,11 @@ fn a_stream_with_groups_and_producers_is_written_as_it_was() {
 }
 
 #[test]
+fn a_changing_bloom_filter_is_written_as_it_was() {
+    check_snapshots_during_changes::<Bloom>();
+}
+
+#[test]
 fn a_value_may_change_and_be_freed_on_another_thread() {
     fn check<K: Subject + Send + 'static>() {
         let mut rng = TestRng(5);
@@ -316,6 +322,7 @@ fn a_value_may_change_and_be_freed_on_another_thread() {
     check::<Hash>();
     check::<List>();
     check::<Stream>();
+    check::<Bloom>();
 }
 
 #[test]

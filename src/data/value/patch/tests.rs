@@ -4,7 +4,8 @@ use super::*;
 use crate::data::value::parts::tests::{Run, Subject, grown, serialized};
 use crate::data::value::type_tag::TYPE_STRING;
 use crate::data::value::{
-    EncodingLimits, Hash, List, Patch, Set, SortedSet, Stream, StreamId, Text, Value, ValueVariant,
+    Bloom, EncodingLimits, Hash, List, Patch, Set, SortedSet, Stream, StreamId, Text, Value,
+    ValueVariant,
 };
 use crate::rt::test_rng::{TestRng, scaled_rounds};
 
@@ -22,6 +23,7 @@ fn patchable(value: &mut Value) -> Option<&mut dyn Patchable> {
         Value::Hash(hash) => hash,
         Value::SortedSet(set) => set,
         Value::Stream(stream) => &mut **stream,
+        Value::Bloom(filter) => &mut **filter,
         Value::Custom(_) => return None,
     })
 }
@@ -119,6 +121,23 @@ fn a_changing_sorted_set_is_copied() {
 #[test]
 fn a_changing_stream_is_copied() {
     check_copy_during_changes::<Stream>();
+}
+
+#[test]
+fn a_changing_bloom_filter_is_copied() {
+    check_copy_during_changes::<Bloom>();
+}
+
+#[test]
+fn a_new_item_of_a_bloom_filter_costs_a_few_words() {
+    let (mut filter, mut transfer) = (Bloom::new(), Transfer::new());
+    transfer.expect_equal_after_sweep(&mut filter);
+    let sent_bytes = transfer.sent_bytes;
+    for item in 0..100u8 {
+        filter.insert(crate::data::value::BloomHash::of(&[item]), None);
+    }
+    transfer.expect_equal_after_sweep(&mut filter);
+    assert!(transfer.sent_bytes - sent_bytes < 100 * 8 * 16 + 200);
 }
 
 #[test]

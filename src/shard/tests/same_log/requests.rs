@@ -96,6 +96,7 @@ pub fn setup() -> Vec<Words> {
             format!("HSET {tag}Hash 1 2 a b"),
             format!("ZADD {tag}SortedSet 1 a 1 b 2 1"),
             format!("GEOADD {tag}Geo 1 1 a 2 1 b 1 2 1"),
+            format!("BF.RESERVE {tag}Bloom 0.1 2"),
             format!("XADD {tag}Stream 1-1 a b"),
             format!("XGROUP CREATE {tag}Stream group 0"),
         ]);
@@ -148,6 +149,8 @@ fn values(spec: &Spec, name: &str, kind: &str) -> &'static [&'static str] {
         ("id", _) if spec.name == "xreadgroup" => &[">", ">", "0"],
         ("id" | "last-id" | "stream-id", _) => &["0", "1-1", "1-1", "5-0"],
         ("start" | "end" | "min-idle-time", _) if spec.group == Group::Stream => &["0", "1", "5"],
+        ("error" | "error_rate", _) => &["0.1", "0.001"],
+        ("iterator", _) => &["0", "1", "2", "3"],
         (_, "pattern") => &["*", "{b}*", "{x}*", "#"],
         (_, "integer") => &["-1", "0", "1", "1", "2", "3", "300"],
         (_, "double") => &["0", "1", "1.5", "2", "80"],

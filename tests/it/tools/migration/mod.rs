@@ -1,6 +1,7 @@
 //! Migration between `redis-server` and quorate, by files and by live replication.
 
 mod backups;
+mod bloom;
 mod buckets;
 mod comparisons;
 mod corrupt_files;
