@@ -19,7 +19,7 @@ use super::transaction::{
 fn kind_of(spec: &Spec) -> Option<MultiShardKind> {
     match spec.name {
         "msetnx" => Some(MultiShardKind::KeyValuePairs),
-        name => MultiShardKind::for_command(name),
+        _ => MultiShardKind::for_command(spec),
     }
 }
 
@@ -126,14 +126,16 @@ impl<'c> Division<'c> {
         }
         let kind = kind_of(spec)?;
         let (_, step) = kind.item_layout();
-        if args.len() != 1 + owners.len() * step {
+        let items_end = MultiShardKind::items_end(spec, args);
+        if items_end != 1 + owners.len() * step {
             self.add_to_group(
                 first,
                 encode(ERROR_REPLY_ID, db, &[Error::arity(spec.name).0.as_bytes()]),
             );
             return Some(());
         }
-        for (group, arguments) in arguments_by_group(args, &owners, step) {
+        for (group, mut arguments) in arguments_by_group(args, &owners, step) {
+            arguments.extend(args.iter_from(items_end));
             self.parts
                 .get_mut(&group)?
                 .commands
@@ -206,7 +208,7 @@ fn arguments_by_group<'a>(
     step: usize,
 ) -> BTreeMap<u16, Vec<&'a [u8]>> {
     let mut by_group: BTreeMap<u16, Vec<&[u8]>> = BTreeMap::new();
-    for (index, argument) in args.iter_from(1).enumerate() {
+    for (index, argument) in args.iter_from(1).take(owners.len() * step).enumerate() {
         by_group
             .entry(owners[index / step])
             .or_default()

@@ -22,7 +22,6 @@ pub(super) const UNSUPPORTED_TYPES: &[(&str, &str)] = &[
         "vector sets",
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
     ),
-    ("JSON", "json."),
     ("search", "ft. _ft."),
     ("time series", "ts. timeseries."),
     ("Cuckoo filters or sketches", "cf. cms. tdigest. topk."),

@@ -48,12 +48,10 @@ pub fn placement_in_transaction(spec: &Spec, args: Args<'_>, is_cluster_scope: b
     match placement_in_scope(spec, args, is_cluster_scope) {
         Placement::AllSlots => ALL_SLOTS_IN_TRANSACTION,
         // Whether `MSETNX` writes may depend on the commands before it, which have not run when the groups decide.
-        Placement::CrossSlot | Placement::SeveralSlots => {
-            match MultiShardKind::for_command(spec.name) {
-                Some(_) => Placement::SeveralSlots,
-                None => Placement::CrossSlot,
-            }
-        }
+        Placement::CrossSlot | Placement::SeveralSlots => match MultiShardKind::for_command(spec) {
+            Some(_) => Placement::SeveralSlots,
+            None => Placement::CrossSlot,
+        },
         other => other,
     }
 }

@@ -8,6 +8,7 @@
 //! | hash commands | the resulting state of the fields in the command's arguments |
 //! | `XADD`, `XTRIM` | `XADD` with the assigned id, a trim to the final length, and any `DELREF` or `ACKED` effects |
 //! | consumer group commands | the resulting pending entries (`families/stream/propagation.rs`) |
+//! | JSON commands | a command for each edit, with a path to one value (`families/json/propagation.rs`) |
 //! | Bloom filter commands | `BF.RESERVE` with all parameters, and `BF.MADD` of the new items; `BF.LOADCHUNK` itself |
 //! | commands on whole databases or on functions | the command itself, from one shard only |
 //! | any other | the resulting state of each changed key: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
@@ -97,6 +98,8 @@ enum Strategy {
     StreamPendingEntries,
     StreamDelete,
     StreamNack,
+    /// The handler has left the commands in the sink.
+    Rewritten,
     BloomItems,
     /// The command changes only state that Redis 7.0 does not have. It is marked with
     /// `PropagationBuffer::QUORATE_ONLY_PREFIX`, and sent only to replicas that are quorate servers.
@@ -126,6 +129,7 @@ impl Strategy {
             "xnack" => Strategy::StreamNack,
             "xcfgset" | "xidmprecord" => Strategy::QuorateReplicasOnly,
             "__expire" => Strategy::ExpiredFields,
+            _ if spec.group == Group::Json => Strategy::Rewritten,
             "bf.loadchunk" if spec.group == Group::Bloom => Strategy::Verbatim,
             _ if spec.group == Group::Bloom => Strategy::BloomItems,
             _ if spec.group == Group::Hash => Strategy::HashFields,
@@ -202,6 +206,7 @@ impl Propagation {
         self.emit(spec, context, args, &mut |db, words| {
             propagated.put(version, db, words);
         });
+        context.sink.rewritten = Vec::new();
         // A script can overwrite one key any number of times, so the size of its propagated commands must be bounded.
         // The script itself must not fail at this limit: only some nodes have Redis replicas, so the nodes would
         // diverge. The limit is halved because building the replication stream copies the commands.
@@ -291,6 +296,11 @@ impl Propagation {
                 streams::propagate_delivery(spec, context, args, delivered, &mut |words| {
                     emit(db, words)
                 });
+            }
+            Strategy::Rewritten => {
+                for words in &context.sink.rewritten {
+                    emit(db, &concat_words(&[], words));
+                }
             }
             Strategy::BloomItems => self.emit_bloom_items(context, args, emit),
             _ => emit_verbatim(spec, context, args, emit),

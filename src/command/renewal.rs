@@ -59,7 +59,7 @@ static RENEWS_BY_ID: LazyLock<Vec<Renews>> = LazyLock::new(|| {
 });
 
 fn classify(spec: &Spec) -> Renews {
-    use Group::{Bitmap, Geo, HyperLogLog, List, Set, SortedSet, Stream};
+    use Group::{Bitmap, Geo, HyperLogLog, Json, List, Set, SortedSet, Stream};
     match (spec.name, spec.group) {
         // These ignore expiry: flushes, catalog changes, and the writes of a `REPLICAOF` source.
         _ if spec.route != Route::Write || is_replicaof_command(spec) => Renews::Never,
@@ -69,7 +69,7 @@ fn classify(spec: &Spec) -> Renews {
         ("del" | "unlink", _) => Renews::WithSeveralKeys,
         (name, _) if NEVER_RENEWING.contains(&name) => Renews::Never,
         // Hashes are missing, because their fields have expiries too.
-        (_, Bitmap | Geo | HyperLogLog | List | Set | SortedSet | Stream)
+        (_, Bitmap | Geo | HyperLogLog | Json | List | Set | SortedSet | Stream)
             if spec.is_single_key() =>
         {
             Renews::Never

@@ -78,7 +78,7 @@ impl DataGrowth {
             "bitfield" | "bitop" | "pfmerge" | "setbit" | "setrange" => {
                 PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
             }
-            _ if spec.group == Group::Bloom => {
+            _ if matches!(spec.group, Group::Json | Group::Bloom) => {
                 PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
             }
             _ => match destination_index(spec, args) {
@@ -151,6 +151,7 @@ fn shallow_size_of_keys(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>)
 fn shallow_size(key: &[u8], value: ValueRef<'_>) -> usize {
     let value = match value {
         ValueRef::String(string) => string.len(),
+        ValueRef::Json(json) => json.packed_len(),
         ValueRef::Bloom(filter) => filter.bitmap_bytes(),
         collection => collection.element_count() * SCRIPT_ELEMENT_OVERHEAD_BYTES as usize,
     };
@@ -169,8 +170,11 @@ fn element_bytes_change(
     spec.for_each_key(args, |arg_index| {
         key_bytes += args.get(arg_index).len();
         sizes.measure(args.get(arg_index), |value| {
-            has_string |= matches!(value, ValueRef::String(_));
-            has_collection |= !matches!(value, ValueRef::String(_) | ValueRef::Bloom(_));
+            has_string |= matches!(value, ValueRef::String(_) | ValueRef::Json(_));
+            has_collection |= !matches!(
+                value,
+                ValueRef::String(_) | ValueRef::Json(_) | ValueRef::Bloom(_)
+            );
             0
         });
     });
@@ -194,7 +198,7 @@ fn deep_size(sizes: &ValueSizes<'_, '_>, key: &[u8]) -> i64 {
 fn element_bytes(value: ValueRef<'_>, count: usize) -> usize {
     let mut digits = itoa::Buffer::new();
     match value {
-        ValueRef::String(_) | ValueRef::Bloom(_) => 0,
+        ValueRef::String(_) | ValueRef::Json(_) | ValueRef::Bloom(_) => 0,
         ValueRef::List(list) => list.iter().take(count).map(<[u8]>::len).sum(),
         ValueRef::Set(set) => set
             .iter()

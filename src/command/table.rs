@@ -35,8 +35,8 @@ use crate::catalog::version;
 
 use super::context::Renames;
 use super::families::{
-    acl, bitmap, bloom, cluster, connection, diagnostics, geo, hash, hll, hot_spots, keys, list,
-    multi, pubsub, scripting, sentinel, server, set, stream, string, zset,
+    acl, bitmap, bloom, cluster, connection, diagnostics, geo, hash, hll, hot_spots, json, keys,
+    list, multi, pubsub, scripting, sentinel, server, set, stream, string, zset,
 };
 use super::rename::{CommandNames, lock_command_names, original_names};
 use super::spec::Spec;
@@ -53,6 +53,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     stream::SPECS,
     hll::SPECS,
     geo::SPECS,
+    json::SPECS,
     bloom::SPECS,
     transaction::SPECS,
     once::SPECS,

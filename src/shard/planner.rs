@@ -166,9 +166,10 @@ impl Planner {
     fn route_subrequests(&mut self, item: WorkItem, spec: &Spec, args: Args<'_>) -> Option<()> {
         let kind = MultiShardKind::for_request(spec, args)?;
         let (first, step) = kind.item_layout();
+        let items_end = MultiShardKind::items_end(spec, args);
         let mut shards = ShardSet::default();
         self.units.clear();
-        for at in (first..args.len()).step_by(step) {
+        for at in (first..items_end).step_by(step) {
             let shard = match kind {
                 MultiShardKind::Transaction => self.shard_of_queued_command(args.get(at))?,
                 _ => shard_of(slot_of(args.get(at)), self.shards),
@@ -203,6 +204,7 @@ impl Planner {
                 plan.subrequest_spans
                     .extend(&args.spans()[*at as usize..][..step]);
             }
+            plan.subrequest_spans.extend(&args.spans()[items_end..]);
             let end = plan.subrequest_spans.len() as u32;
             let work = WorkKind::Subrequest {
                 command_index,

@@ -114,6 +114,7 @@ impl Comparator {
             (ValueRef::Stream(left), ValueRef::Stream(right)) => {
                 return self.compare_streams(left, right);
             }
+            (ValueRef::Json(left), ValueRef::Json(right)) => left.root().equals(right.root()),
             (ValueRef::Bloom(left), ValueRef::Bloom(right)) => left == right,
             // Equal values of an application-defined type have equal dumps. The dumps were already found to differ, so
             // these values differ too.

@@ -183,6 +183,7 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
             );
         }
         ValueRef::Stream(stream) => write_stream(stream, out),
+        ValueRef::Json(json) => json.write_text(out),
         ValueRef::Bloom(filter) => {
             let mut content = filter.outline().to_bytes();
             filter

@@ -10,6 +10,7 @@
 //! - `apply.rs`: the backlog between the log and the shards
 //! - `disk.rs`: full and stalled disks
 //! - `snapshot.rs`: a shard's snapshot for a checkpoint
+//! - `json.rs`: JSON documents and paths
 //! - `pubsub.rs`: pub/sub
 //! - `receipts.rs`: the stored replies of `WITH ONCE`
 //! - `replicaof.rs`: replication from another server (`REPLICAOF`)
@@ -45,6 +46,7 @@ mod failover;
 mod groups;
 mod handoff;
 mod health;
+mod json;
 mod memory;
 mod peers;
 mod pops;
@@ -67,6 +69,7 @@ pub use failover::*;
 pub use groups::*;
 pub use handoff::*;
 pub use health::*;
+pub use json::*;
 pub use memory::*;
 pub use peers::*;
 pub use pops::*;

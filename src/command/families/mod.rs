@@ -11,6 +11,7 @@ pub(super) mod bloom;
 pub(super) mod geo;
 pub(super) mod hash;
 pub(super) mod hll;
+pub(super) mod json;
 pub(super) mod keys;
 pub(super) mod list;
 pub(super) mod set;

@@ -9,8 +9,8 @@ use crate::data::keyspace::{Event, Keyspace};
 
 use super::grammar::{
     BLOOM_TEMPLATES, COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES,
-    FIELD_EXPIRY_AND_CLAIM_TEMPLATES, GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, KEY_NAMES,
-    SORT_TEMPLATES, STREAM_TEMPLATES, STRING_TEMPLATES, generate, with_args,
+    FIELD_EXPIRY_AND_CLAIM_TEMPLATES, GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, JSON_TEMPLATES,
+    KEY_NAMES, SORT_TEMPLATES, STREAM_TEMPLATES, STRING_TEMPLATES, generate, with_args,
 };
 use super::newer_commands::{REDIS_8_TEMPLATES, VALKEY_9_TEMPLATES};
 use super::replica::Replica;
@@ -206,6 +206,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         CONSUMER_GROUP_TEMPLATES,
         HYPERLOGLOG_TEMPLATES,
         GEO_TEMPLATES,
+        JSON_TEMPLATES,
         BLOOM_TEMPLATES,
         FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
         REDIS_8_TEMPLATES,
@@ -216,7 +217,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
     ];
     let all = all.concat();
     let collections = all[STRING_TEMPLATES.len()..].iter().copied();
-    for seed in 0..480 {
+    for seed in 0..540 {
         let mut rng = Rng::new(seed);
         let mut fixture = match seed % 2 {
             0 => Fixture::new(),
@@ -224,7 +225,7 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         };
         let mut replica = Replica::new();
         // Use mostly commands for one data type, selected by first letter, so that they find keys of that type.
-        let initials = ["LR", "S", "H", "Z", "X", "P", "G", ""][seed as usize / 2 % 8];
+        let initials = ["LR", "S", "H", "Z", "X", "P", "G", "J", ""][seed as usize / 2 % 9];
         let is_kind = |command: &&str| {
             // Blocking commands have the prefix `B`.
             let name = command.strip_prefix('B').unwrap_or(command);

@@ -343,6 +343,28 @@ pub const GEO_TEMPLATES: &[&str] = &[
     "SET k v",
 ];
 
+/// Templates of JSON commands. The padding makes a document large, so that replicas get its edits one by one.
+pub const JSON_TEMPLATES: &[&str] = &[
+    "JSON.SET stream $ document",
+    "JSON.SET stream $.padding padding",
+    "JSON.SET stream path json [NX] [XX]",
+    "JSON.MSET stream path json stream path json",
+    "JSON.MERGE stream path json",
+    "JSON.DEL stream path",
+    "JSON.FORGET stream path",
+    "JSON.CLEAR stream path",
+    "JSON.NUMINCRBY stream path i",
+    "JSON.NUMMULTBY stream path f",
+    "JSON.NUMPOWBY stream path n",
+    "JSON.TOGGLE stream path",
+    "JSON.STRAPPEND stream path json",
+    "JSON.ARRAPPEND stream path json [json]",
+    "JSON.ARRINSERT stream path b json [json]",
+    "JSON.ARRPOP stream path [n]",
+    "JSON.ARRTRIM stream path b n",
+    "JSON.GET stream path [path]",
+];
+
 /// The keys that generated commands use.
 pub const KEY_NAMES: &[&str] = &["a", "b", "c", "ab", "abc"];
 
@@ -427,6 +449,26 @@ fn random_named_argument(rng: &mut Rng, kind: &str) -> String {
         "stream" => pick(rng, KEY_NAMES).into(),
         "sketch" | "place" if rng.below(60) > 0 => pick(rng, &["a", "ab", "abc"]).into(),
         "sketch" | "place" => pick(rng, KEY_NAMES).into(),
+        "document" => {
+            r#"{"a":[1,true,"s",[2,3,4,5],{"a":6}],"b":{"a":7.5,"q\"":[8]},"c":false}"#.into()
+        }
+        "padding" => format!("\"{}\"", "x".repeat(5000)),
+        "path" => {
+            let paths = "$ $.a $.a $.b $.b.new .c $..a $..* $.a[*] $.a[3,0,3] $.b.* $..[?@>2] $[";
+            pick(rng, &Vec::from_iter(paths.split(' '))).into()
+        }
+        "json" => {
+            let values = [
+                "1",
+                "true",
+                r#""s""#,
+                r#""s""#,
+                "[1,[2]]",
+                r#"{"a":null,"b":[0]}"#,
+                "{",
+            ];
+            pick(rng, &values).into()
+        }
         "group" => pick(rng, &["g", "h", ""]).into(),
         "consumer" => pick(rng, &["one", "two", "three"]).into(),
         "lon" => match rng.below(30) {

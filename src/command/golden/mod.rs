@@ -21,6 +21,7 @@ mod collections;
 pub(crate) mod differences;
 pub(crate) mod fuzz;
 pub(crate) mod grammar;
+mod json;
 pub(crate) mod newer_commands;
 mod propagation;
 pub(crate) mod redis;

@@ -152,6 +152,7 @@ pub fn canonical_form(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
             }
             return texts;
         }
+        ValueRef::Json(json) => return vec![json.root().to_packed()],
         ValueRef::Bloom(filter) => {
             let bitmaps = filter.layers().map(|(_, bitmap)| bitmap.to_vec());
             return bitmaps

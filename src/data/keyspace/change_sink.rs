@@ -177,6 +177,8 @@ pub struct ChangeSink {
     pub read_sample: ReadSample,
     /// The commands to propagate to Redis replicas.
     pub propagated: PropagationBuffer,
+    /// Commands for Redis replicas that the running command's handler has made, since only it knows its effects.
+    pub rewritten: Vec<Vec<Vec<u8>>>,
     /// The work done by the last command's search, such as the number of list elements or 256-byte bitmap blocks that
     /// it compared. It counts against a script's work limit.
     pub scanned_units: usize,

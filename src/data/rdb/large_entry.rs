@@ -62,7 +62,7 @@ impl LargeEntry<'_> {
                 return self.write_stream(head, &outline, writer);
             }
             Kind::Bloom => return self.write_bloom(writer, target, on_loss),
-            Kind::Custom => return self.write_whole(writer, target, on_loss),
+            Kind::Json | Kind::Custom => return self.write_whole(writer, target, on_loss),
         };
         writer.write_encoded_entry(entry.db.into(), entry.key, entry.expires_at_ms, kind, &[]);
         put_length(head.count as u64, &mut writer.output());

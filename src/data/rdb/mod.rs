@@ -32,6 +32,7 @@ mod custom;
 pub mod file;
 #[cfg(test)]
 mod file_tests;
+mod json;
 mod large_entry;
 mod lzf;
 mod module;

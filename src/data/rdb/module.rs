@@ -2,10 +2,11 @@
 //!
 //! A module id has nine characters of 6 bits each, the type's name, and then the encoding's version in 10 bits.
 
-use crate::data::value::{Bloom, DeserializeError, Value, ValueVariant};
+use crate::data::value::{Bloom, DeserializeError, Json, Value, ValueVariant};
 
 use super::bloom::read_bloom;
 use super::custom::read_custom;
+use super::json::read_json_text;
 use super::reader::{Reader, put_length};
 use super::write::RdbOutput;
 
@@ -31,7 +32,7 @@ impl ModuleId {
     pub const CUSTOM: ModuleId = ModuleId::new("quorate-v", 1);
     pub const BLOOM: ModuleId = ModuleId::new(Bloom::TYPE_NAME, 4);
     /// A JSON document as text.
-    pub const JSON_TEXT: ModuleId = ModuleId::new("ReJSON-RL", 3);
+    pub const JSON_TEXT: ModuleId = ModuleId::new(Json::TYPE_NAME, 3);
 
     const fn new(name: &str, version: u64) -> ModuleId {
         let (mut id, mut offset) = (0, 0);
@@ -70,6 +71,7 @@ impl ModuleId {
     fn decoder(self) -> Option<Decoder> {
         Some(match self {
             ModuleId::CUSTOM => |fields| read_custom(fields).map(ValueVariant::into_value),
+            ModuleId::JSON_TEXT => |fields| read_json_text(fields).map(ValueVariant::into_value),
             ModuleId::BLOOM => |fields| read_bloom(fields).map(ValueVariant::into_value),
             _ => return None,
         })

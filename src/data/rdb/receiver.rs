@@ -327,6 +327,7 @@ impl TargetServer {
     pub fn report_losses(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(LostState)) -> bool {
         let mut can_load = |id| self.module_loss(id).map(&mut *on_loss).is_none();
         match value {
+            ValueRef::Json(_) => return can_load(ModuleId::JSON_TEXT),
             ValueRef::Bloom(_) => return can_load(ModuleId::BLOOM),
             ValueRef::Custom(_) => return can_load(ModuleId::CUSTOM),
             ValueRef::Hash(hash)

@@ -133,7 +133,7 @@ pub(super) fn rdb_type(value: ValueRef<'_>, format: RdbFormat) -> u8 {
         ValueRef::Set(_) => SET,
         ValueRef::Hash(hash) => hash_rdb_type(hash, format),
         ValueRef::SortedSet(_) => SORTED_SET,
-        ValueRef::Bloom(_) | ValueRef::Custom(_) => MODULE_TYPE,
+        ValueRef::Json(_) | ValueRef::Bloom(_) | ValueRef::Custom(_) => MODULE_TYPE,
         ValueRef::Stream(stream) => stream_rdb_type(stream, format),
     }
 }
@@ -186,6 +186,7 @@ pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut Rd
             }
         }
         ValueRef::Stream(stream) => write_stream(stream, format, out),
+        ValueRef::Json(json) => super::json::write_json(json, out),
         ValueRef::Bloom(filter) => write_bloom(filter, out),
         ValueRef::Custom(custom) => write_custom(custom, out),
     }

@@ -2,6 +2,7 @@
 
 use super::field::{ByteReader, DeserializeError};
 use super::items::{Head, Item, ItemCursor, ItemParser, Kind};
+use super::json::JsonBuilder;
 use super::{
     Bloom, BloomOutline, Custom, EncodingLimits, Hash, List, Set, SortedSet, Stream, Text, Value,
     ValueVariant,
@@ -16,6 +17,7 @@ enum PartialValue {
     SortedSet(SortedSet, u8),
     /// The second field says whether the tail has idempotent producers.
     Stream(Box<Stream>, bool),
+    Json(JsonBuilder),
     /// The second field is the number of bytes that the bitmaps have received.
     Bloom(Box<Bloom>, usize),
     Custom,
@@ -33,6 +35,7 @@ impl PartialValue {
                 Box::new(Stream::from_header(header)),
                 header.has_idempotency,
             ),
+            Kind::Json => PartialValue::Json(JsonBuilder::default()),
             Kind::Bloom => PartialValue::Bloom(Box::default(), 0),
             Kind::Custom => PartialValue::Custom,
         }
@@ -62,6 +65,7 @@ impl PartialValue {
                 set.insert(member, score, limits);
             }
             (PartialValue::Stream(stream, _), Item::Block(block)) => stream.push_block(block)?,
+            (PartialValue::Json(builder), Item::Bytes(bytes)) => builder.push(bytes)?,
             (PartialValue::Bloom(filter, _), Item::BloomOutline(outline)) => {
                 **filter = Bloom::from_outline(BloomOutline::from_bytes(outline)?);
             }
@@ -87,6 +91,7 @@ impl PartialValue {
                 stream.deserialize_tail(tail, has_idempotency)?;
                 Value::Stream(stream)
             }
+            PartialValue::Json(builder) => Value::Json(builder.finish()?),
             PartialValue::Bloom(filter, position) => {
                 if position == 0 || position != filter.bitmap_bytes() {
                     return Err(DeserializeError("a Bloom filter lacks bytes"));

@@ -7,7 +7,7 @@ use super::field::{ByteReader, DeserializeError};
 use super::hash::FLAG_HAS_EXPIRIES;
 use super::stream::{StreamBlock, StreamHeader};
 use super::type_tag::{
-    TYPE_BLOOM, TYPE_CUSTOM, TYPE_HASH, TYPE_IDEMPOTENT_STREAM, TYPE_LIST, TYPE_SET,
+    TYPE_BLOOM, TYPE_CUSTOM, TYPE_HASH, TYPE_IDEMPOTENT_STREAM, TYPE_JSON, TYPE_LIST, TYPE_SET,
     TYPE_SORTED_SET, TYPE_STREAM, TYPE_STRING,
 };
 
@@ -20,6 +20,7 @@ pub enum Kind {
     Hash { flags: u8 },
     SortedSet { flags: u8 },
     Stream(StreamHeader),
+    Json,
     Bloom,
     Custom,
 }
@@ -28,12 +29,12 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy)]
 pub struct Head {
     pub kind: Kind,
-    /// The number of a string's or Bloom filter's bytes, a collection's elements or a stream's blocks.
+    /// The number of a collection's elements or a stream's blocks; for other types, of their bytes.
     pub count: usize,
 }
 
 pub enum Item<'b> {
-    /// Some bytes of a string, or of a Bloom filter's bitmaps.
+    /// Some bytes of a string, of a packed document, or of a Bloom filter's bitmaps.
     Bytes(&'b [u8]),
     /// An element of a list, or a member of a set.
     Element(&'b [u8]),
@@ -66,6 +67,7 @@ impl Head {
             },
             TYPE_STREAM => Kind::Stream(StreamHeader::deserialize(reader, false)?),
             TYPE_IDEMPOTENT_STREAM => Kind::Stream(StreamHeader::deserialize(reader, true)?),
+            TYPE_JSON => Kind::Json,
             TYPE_BLOOM => Kind::Bloom,
             TYPE_CUSTOM => Kind::Custom,
             _ => return Err(DeserializeError("unknown kind")),
@@ -118,7 +120,7 @@ impl ItemCursor {
                 self.is_at_outline = false;
                 return Ok(Some(Item::BloomOutline(reader.field()?)));
             }
-            Kind::String | Kind::Bloom | Kind::Custom => {
+            Kind::String | Kind::Json | Kind::Bloom | Kind::Custom => {
                 let bytes = reader.take(self.remaining.min(reader.rest().len()).max(1))?;
                 self.remaining -= bytes.len();
                 return Ok(Some(Item::Bytes(bytes)));

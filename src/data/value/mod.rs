@@ -28,6 +28,7 @@ mod extended;
 mod field;
 mod hash;
 pub mod items;
+pub mod json;
 mod list;
 mod member;
 mod member_patches;
@@ -46,6 +47,7 @@ mod set;
 mod stream;
 mod text;
 mod type_tag;
+mod varint;
 mod view;
 mod zset;
 
@@ -58,6 +60,7 @@ pub use encoding::{EncodingLimits, IdempotencyWindow};
 pub use extended::LongDouble;
 pub use field::{ByteReader, DeserializeError};
 pub use hash::{Hash, LiveFields};
+pub use json::Json;
 pub use list::List;
 pub use member::Member;
 #[cfg(any(test, feature = "sim"))]
@@ -87,6 +90,7 @@ pub enum Value {
     Hash(Hash),
     SortedSet(SortedSet),
     Stream(Box<Stream>),
+    Json(Json),
     Bloom(Box<Bloom>),
     /// A type defined by the embedding application.
     Custom(Box<Custom>),
@@ -103,6 +107,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::SortedSet(set) => ValueRef::SortedSet(set),
             Value::Stream(stream) => ValueRef::Stream(stream),
+            Value::Json(json) => ValueRef::Json(json),
             Value::Bloom(filter) => ValueRef::Bloom(filter),
             Value::Custom(custom) => ValueRef::Custom(custom),
         }
@@ -127,6 +132,7 @@ impl Value {
             Value::Hash(hash) => hash.heap_bytes(),
             Value::SortedSet(set) => set.heap_bytes(),
             Value::Stream(stream) => stream.heap_bytes(),
+            Value::Json(json) => json.heap_bytes(),
             Value::Bloom(filter) => filter.heap_bytes(),
             Value::Custom(custom) => custom.heap_bytes(),
         }

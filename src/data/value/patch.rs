@@ -15,6 +15,7 @@
 //! | sorted set | the same | position, member, score |
 //! | list | encoding byte | a splice, whose items are elements |
 //! | stream | the serialized header | a splice, whose items are blocks |
+//! | JSON | | a location (a byte for its length, and its positions), then 0 and a value, or 1 and a splice; the value or the items are a field |
 //! | Bloom filter | the outline as a field | position, bytes as a field |
 //!
 //! A splice is the index and the number of the items that it removes, the number that it inserts, and those. The last

@@ -3,9 +3,10 @@
 use super::field::{ByteReader, DeserializeError};
 use super::patch::{ENDS_SWEEP, IS_FIRST, MISMATCH, Patchable, STARTS_SWEEP};
 use super::type_tag::{
-    TYPE_BLOOM, TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STREAM, TYPE_STRING,
+    TYPE_BLOOM, TYPE_HASH, TYPE_JSON, TYPE_LIST, TYPE_SET, TYPE_SORTED_SET, TYPE_STREAM,
+    TYPE_STRING,
 };
-use super::{Bloom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
+use super::{Bloom, Hash, Json, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 
 /// A patch that has arrived.
 pub struct Patch<'c> {
@@ -42,6 +43,7 @@ impl<'c> Patch<'c> {
             TYPE_HASH => Hash::default().into_value(),
             TYPE_SORTED_SET => SortedSet::default().into_value(),
             TYPE_STREAM => Stream::default().into_value(),
+            TYPE_JSON => Json::default().into_value(),
             TYPE_BLOOM => Bloom::default().into_value(),
             _ => return Err(MISMATCH),
         })

@@ -55,7 +55,7 @@ impl Value {
                     .any(|(name, value)| is_long(name) || is_long(value)),
                 Value::SortedSet(set) => set.iter().any(|(member, _)| is_long(member)),
                 Value::Stream(stream) => stream.has_oversized_block(),
-                Value::String(_) | Value::Bloom(_) | Value::Custom(_) => false,
+                Value::String(_) | Value::Json(_) | Value::Bloom(_) | Value::Custom(_) => false,
             }
     }
 
@@ -70,6 +70,7 @@ impl Value {
             Value::Stream(stream) => {
                 stream.block_count() * ELEMENTS_PER_STREAM_BLOCK + stream.metadata_item_count()
             }
+            Value::Json(json) => return json.write_sample(round.number, out),
             Value::Bloom(filter) => return filter.write_sample(round.number, out),
             Value::Custom(custom) => return custom.write_sample(out),
         };
@@ -133,7 +134,7 @@ impl Value {
                     .map(|index| index.saturating_sub(blocks));
                 stream.serialize_metadata_items(start..end, out);
             }
-            Value::Bloom(_) | Value::Custom(_) => {}
+            Value::Json(_) | Value::Bloom(_) | Value::Custom(_) => {}
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | type: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 custom, 7 stream with idempotent producers, 9 Bloom filter |
+//! | 1 | type: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 custom, 7 stream with idempotent producers, 8 JSON, 9 Bloom filter |
 //! | .. | content, described below; unless stated otherwise, every count and length is a 32-bit little-endian number |
 //!
 //! Below, a *field* is a length-prefixed byte string, as `put_field` writes it. A string value is one such field.
@@ -31,6 +31,8 @@
 //! seconds, message limit), the counts of added and of duplicate messages (8 bytes each), and the number of tracked
 //! messages. Each message consists of its producer's name (empty if the same as in the previous message), its
 //! idempotent id and its entry id. The producers may be in any order.
+//!
+//! A JSON document is its packed encoding (`json/packed.rs`), as a field.
 //!
 //! A Bloom filter consists of the total length of its bitmaps, its outline (a field; see `bloom/outline.rs`), and the
 //! bitmaps.
@@ -75,6 +77,7 @@ impl ValueRef<'_> {
                 out.push(stream.serialized_type());
                 stream.serialize(out);
             }
+            ValueRef::Json(json) => json.serialize(out),
             ValueRef::Bloom(filter) => filter.serialize(out),
             ValueRef::Custom(custom) => {
                 out.push(TYPE_CUSTOM);

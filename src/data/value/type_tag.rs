@@ -8,4 +8,5 @@ pub(super) const TYPE_SORTED_SET: u8 = 4;
 pub(super) const TYPE_STREAM: u8 = 5;
 pub(super) const TYPE_CUSTOM: u8 = 6;
 pub(super) const TYPE_IDEMPOTENT_STREAM: u8 = 7;
+pub(super) const TYPE_JSON: u8 = 8;
 pub(super) const TYPE_BLOOM: u8 = 9;

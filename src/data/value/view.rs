@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::net::resp::{Reply, parse_int};
 
-use super::{Bloom, Custom, Hash, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
+use super::{Bloom, Custom, Hash, Json, List, Set, SortedSet, Stream, Text, Value, ValueVariant};
 
 /// The length of the longest string that Redis encodes as `embstr`.
 const EMBSTR_BYTES_MAX: usize = 44;
@@ -123,6 +123,7 @@ pub enum ValueRef<'v> {
     Hash(&'v Hash),
     SortedSet(&'v SortedSet),
     Stream(&'v Stream),
+    Json(&'v Json),
     Bloom(&'v Bloom),
     Custom(&'v Custom),
 }
@@ -137,6 +138,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(_) => "hash",
             ValueRef::SortedSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
+            ValueRef::Json(_) => Json::TYPE_NAME,
             ValueRef::Bloom(_) => Bloom::TYPE_NAME,
             ValueRef::Custom(custom) => custom.name(),
         }
@@ -152,7 +154,7 @@ impl ValueRef<'_> {
             ValueRef::SortedSet(set) => set.encoding(),
             ValueRef::Stream(_) => "stream",
             // Redis reports module values as `raw` too.
-            ValueRef::Bloom(_) | ValueRef::Custom(_) => "raw",
+            ValueRef::Json(_) | ValueRef::Bloom(_) | ValueRef::Custom(_) => "raw",
         }
     }
 
@@ -161,6 +163,7 @@ impl ValueRef<'_> {
         match self {
             ValueRef::String(_)
             | ValueRef::Stream(_)
+            | ValueRef::Json(_)
             | ValueRef::Bloom(_)
             | ValueRef::Custom(_) => false,
             ValueRef::List(list) => list.is_empty(),
@@ -170,8 +173,8 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The value's size in elements, equal on every replica. A string or Bloom filter counts as one element per 64
-    /// bytes. A custom value counts as one element, since only application code processes it.
+    /// The value's size in elements, equal on every replica. A string, document or Bloom filter counts as one element
+    /// per 64 bytes. A custom value counts as one element, since only application code processes it.
     pub fn element_count(self) -> usize {
         match self {
             ValueRef::String(string) => string.len() / 64,
@@ -180,6 +183,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.len(),
             ValueRef::SortedSet(set) => set.len(),
             ValueRef::Stream(stream) => stream.len(),
+            ValueRef::Json(json) => json.packed_len() / 64,
             ValueRef::Bloom(filter) => filter.bitmap_bytes() / 64,
             ValueRef::Custom(_) => 1,
         }
@@ -194,6 +198,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.clone().into_value(),
             ValueRef::SortedSet(set) => set.clone().into_value(),
             ValueRef::Stream(stream) => stream.clone().into_value(),
+            ValueRef::Json(json) => json.clone().into_value(),
             ValueRef::Bloom(filter) => filter.clone().into_value(),
             ValueRef::Custom(custom) => custom.clone().into_value(),
         }
@@ -209,6 +214,7 @@ pub enum NonStringType {
     Hash,
     SortedSet,
     Stream,
+    Json,
     Bloom,
     Custom,
 }

@@ -51,6 +51,7 @@ const EVENT_NAME_OVERRIDES: &[(&str, &str)] = &[
     ("hsetex", "hset"),
     ("hsetnx", "hset"),
     ("incr", "incrby"),
+    ("json.forget", "json.del"),
     ("lpushx", "lpush"),
     ("mset", "set"),
     ("msetex", "set"),
@@ -87,6 +88,8 @@ const EXPIRE_COMMANDS: &[&str] = &[
 /// Commands that delete a key outright, instead of removing its elements, if no element would remain. They then record
 /// only the key's removal, so the command's own event must be inserted before the `del` event.
 const KEY_EMPTYING_COMMANDS: &[&str] = &[
+    "json.del",
+    "json.forget",
     "lrem",
     "ltrim",
     "zremrangebylex",

@@ -223,7 +223,7 @@ pub fn emit_append_commands(
             )
         }
         ValueRef::Bloom(filter) => emit_bloom_chunks(key, filter, each),
-        ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => {
+        ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Json(_) | ValueRef::Custom(_) => {
             Err(format!("the value of '{}' is invalid", key.escape_ascii()))
         }
     }

@@ -28,14 +28,15 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
 use crate::data::value::{
-    Bloom, Hash, Indivisible, List, NonStringValue, Patchable, Relocator, Set, SortedSet, Stream,
-    StringRef, Text, Value, ValueSnapshot, ValueVariant,
+    Bloom, Hash, Indivisible, Json, List, NonStringValue, Patchable, Relocator, Set, SortedSet,
+    Stream, StringRef, Text, Value, ValueSnapshot, ValueVariant,
 };
 
 use shape::{
     BLOOM, CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EncodedValue, EntryShape, HAS_CLOCK, HAS_EXPIRY,
-    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET, STREAM,
-    VERSION_SHIFT, WORD_BYTES, fits_inline, is_wide_version, pack_version, required_field_flags,
+    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_STRING, INTEGER, JSON, LIST, SET, SORTED_SET,
+    STREAM, VERSION_SHIFT, WORD_BYTES, fits_inline, is_wide_version, pack_version,
+    required_field_flags,
 };
 
 /// An entry's metadata.
@@ -336,6 +337,7 @@ impl Entry {
             SET => self.add_structure_to_snapshot::<Set>(snapshot),
             HASH => self.add_structure_to_snapshot::<Hash>(snapshot),
             SORTED_SET => self.add_structure_to_snapshot::<SortedSet>(snapshot),
+            JSON => self.add_structure_to_snapshot::<Json>(snapshot),
             BLOOM => self.add_structure_to_snapshot::<Bloom>(snapshot),
             _ => self.add_structure_to_snapshot::<Stream>(snapshot),
         }
@@ -357,6 +359,7 @@ impl Entry {
             SET => self.structure_mut::<Set>()?,
             HASH => self.structure_mut::<Hash>()?,
             SORTED_SET => self.structure_mut::<SortedSet>()?,
+            JSON => self.structure_mut::<Json>()?,
             BLOOM => self.structure_mut::<Bloom>()?,
             _ => self.structure_mut::<Stream>()?,
         })
@@ -416,6 +419,7 @@ impl Entry {
                 SET => Value::Set(ptr::read(entry.non_string_value_ptr())),
                 HASH => Value::Hash(ptr::read(entry.non_string_value_ptr())),
                 SORTED_SET => Value::SortedSet(ptr::read(entry.non_string_value_ptr())),
+                JSON => Value::Json(ptr::read(entry.non_string_value_ptr())),
                 BLOOM => Value::Bloom(Box::from_raw(entry.heap_ptr())),
                 CUSTOM => Value::Custom(Box::from_raw(entry.heap_ptr())),
                 _ => Value::Stream(Box::from_raw(entry.heap_ptr())),
@@ -452,6 +456,7 @@ impl Entry {
                 unsafe { self.relocate_box::<Stream>(relocator) };
                 self.defrag_structure::<Stream>(cursor, relocator)
             }
+            JSON => self.defrag_structure::<Json>(cursor, relocator),
             BLOOM => {
                 // SAFETY: the type tag identifies the type.
                 unsafe { self.relocate_box::<Bloom>(relocator) };

@@ -44,6 +44,7 @@ pub const SET: u8 = LIST + NonStringType::Set as u8;
 pub const HASH: u8 = LIST + NonStringType::Hash as u8;
 pub const SORTED_SET: u8 = LIST + NonStringType::SortedSet as u8;
 pub const STREAM: u8 = LIST + NonStringType::Stream as u8;
+pub const JSON: u8 = LIST + NonStringType::Json as u8;
 pub const BLOOM: u8 = LIST + NonStringType::Bloom as u8;
 pub const CUSTOM: u8 = LIST + NonStringType::Custom as u8;
 
@@ -295,6 +296,7 @@ impl<'b> EncodedValue<'b> {
             Value::Hash(hash) => EncodedValue::from_collection(HASH, hash),
             Value::SortedSet(set) => EncodedValue::from_collection(SORTED_SET, set),
             Value::Stream(stream) => EncodedValue::boxed(STREAM, stream),
+            Value::Json(json) => EncodedValue::from_collection(JSON, json),
             Value::Bloom(filter) => EncodedValue::boxed(BLOOM, filter),
             Value::Custom(custom) => EncodedValue::boxed(CUSTOM, custom),
         };

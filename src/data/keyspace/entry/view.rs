@@ -15,7 +15,7 @@ use crate::rt::memory::{prefetch, round_up_to_size_class};
 use super::clock::AccessClock;
 use super::shape::{
     BLOOM, CLOCK_BYTES, CUSTOM, EXPIRY_EPOCH_MS, EntryShape, HAS_CLOCK, HAS_EXPIRY,
-    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_STRING, INTEGER, LIST, SET, SORTED_SET,
+    HAS_WIDE_FIELDS, HASH, HEAP_STRING, INLINE_STRING, INTEGER, JSON, LIST, SET, SORTED_SET,
     VERSION_SHIFT, WORD_BYTES, is_stored_inline, unpack_version,
 };
 use super::{Entry, EntryMeta};
@@ -257,6 +257,7 @@ impl<'e> EntryRef<'e> {
                 SET => ValueRef::Set(&*self.non_string_value_ptr()),
                 HASH => ValueRef::Hash(&*self.non_string_value_ptr()),
                 SORTED_SET => ValueRef::SortedSet(&*self.non_string_value_ptr()),
+                JSON => ValueRef::Json(&*self.non_string_value_ptr()),
                 BLOOM => ValueRef::Bloom(&*self.non_string_value_ptr()),
                 CUSTOM => ValueRef::Custom(&*self.non_string_value_ptr()),
                 _ => ValueRef::Stream(&*self.non_string_value_ptr()),
@@ -291,6 +292,7 @@ impl<'e> EntryRef<'e> {
             ValueRef::Hash(hash) => ValueVariant::heap_bytes(hash),
             ValueRef::SortedSet(set) => set.heap_bytes(),
             ValueRef::Stream(stream) => stream.heap_bytes(),
+            ValueRef::Json(json) => json.heap_bytes(),
             ValueRef::Bloom(filter) => filter.heap_bytes(),
             ValueRef::Custom(custom) => custom.heap_bytes(),
         }

@@ -26,11 +26,57 @@ pub trait Trackable {
     fn is_tracked_by(&self, tracker: &ChangeTracker) -> bool;
 }
 
-/// A [`Sequence`](super::Sequence) uses `items`, and [`Pages`](super::Pages) use `pages`.
+/// A [`Sequence`](super::Sequence) uses `items`, or `edits` if it holds a JSON document. [`Pages`](super::Pages) use
+/// `pages`.
 #[derive(Default)]
 pub struct Changes {
     pub items: ItemChanges,
     pub pages: PageChanges,
+    pub edits: EditChanges,
+}
+
+/// Appends the next edits that build a value. Returns whether they were the last.
+pub type Original = Box<dyn FnMut(&mut Vec<u8>) -> bool + Send>;
+
+/// The copy gets the value as it was at the start, and then each edit since.
+#[derive(Default)]
+pub struct EditChanges {
+    has_started: bool,
+    /// `Some` during the first sweep.
+    original: Option<Original>,
+    edits: VecDeque<Vec<u8>>,
+    edit_bytes: usize,
+    /// How many of `edits` belong to the current sweep.
+    sweep_count: usize,
+}
+
+impl EditChanges {
+    /// Returns the size of all unsent edits.
+    pub(super) fn push(&mut self, edit: Vec<u8>) -> usize {
+        self.edit_bytes += edit.capacity() + size_of::<Vec<u8>>();
+        self.edits.push_back(edit);
+        self.edit_bytes
+    }
+
+    /// Calls `original` for the first sweep only.
+    pub fn start_sweep(&mut self, original: impl FnOnce() -> Original) {
+        self.original = (!std::mem::replace(&mut self.has_started, true)).then(original);
+        self.sweep_count = self.edits.len();
+    }
+
+    /// Appends the sweep's next edits, if it has any. Returns whether it has ended.
+    pub fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
+        if self.original.is_some() {
+            self.original.take_if(|original| original(out));
+        } else if self.sweep_count > 0
+            && let Some(edit) = self.edits.pop_front()
+        {
+            out.extend_from_slice(&edit);
+            self.edit_bytes -= edit.capacity() + size_of::<Vec<u8>>();
+            self.sweep_count -= 1;
+        }
+        self.original.is_none() && self.sweep_count == 0
+    }
 }
 
 /// The copy has the positions below `copied_len`, and they are current unless they are marked. One bit for each *unit*

@@ -9,7 +9,7 @@
 //!
 //! | container | holds | a part is |
 //! |---|---|---|
-//! | [`Sequence`] | members of a set, hash or sorted set; bytes of a string or Bloom filter | a range of positions |
+//! | [`Sequence`] | members of a set, hash or sorted set; bytes of a string, JSON document or Bloom filter | a range of positions |
 //! | [`Pages`] | nodes of a list; blocks and pending entries of a stream | a page |
 //! | [`NameMap`] | expiries of hash fields; idempotent producers | some of the items |
 //!

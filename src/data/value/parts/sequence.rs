@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::copy_on_write::{Progress, Walk};
-use super::{CopyOnWrite, Indivisible, ValueSnapshot};
+use super::{CopyOnWrite, Indivisible, Trackable, ValueSnapshot};
 
 pub type Sequence<T> = CopyOnWrite<T, SequenceProgress<T>>;
 
@@ -93,6 +93,20 @@ impl<T: Default + Send + Sync + 'static> Sequence<T> {
                 changes.items.mark(position..position + 1);
             }
         });
+    }
+
+    /// Tells a move about an edit, which `encode` writes. The tracking ends if the unsent edits exceed `bytes_max`.
+    #[inline]
+    pub fn record_edit(&mut self, bytes_max: usize, encode: impl FnOnce(&mut Vec<u8>)) {
+        let mut unsent_bytes = 0;
+        self.record_change(|changes| {
+            let mut edit = Vec::new();
+            encode(&mut edit);
+            unsent_bytes = changes.edits.push(edit);
+        });
+        if unsent_bytes > bytes_max {
+            self.take_tracker();
+        }
     }
 
     /// Runs `change`, which may only append items.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::data::value::chunk::{self, ChunkReader, EntryHead, Record, ValueStart};
 use crate::data::value::{
-    Bloom, ByteReader, ConsumerGroup, EncodingLimits, Hash, List, PartJoiner, Set, SortedSet,
+    Bloom, ByteReader, ConsumerGroup, EncodingLimits, Hash, Json, List, PartJoiner, Set, SortedSet,
     Stream, StreamId, StreamRules, Text, TrimOptions, TrimThreshold, Value, ValueBuilder,
     ValueVariant,
 };
@@ -301,6 +301,11 @@ fn a_stream_with_groups_and_producers_is_written_as_it_was() {
 }
 
 #[test]
+fn a_changing_document_is_written_as_it_was() {
+    check_snapshots_during_changes::<Json>();
+}
+
+#[test]
 fn a_changing_bloom_filter_is_written_as_it_was() {
     check_snapshots_during_changes::<Bloom>();
 }
@@ -322,6 +327,7 @@ fn a_value_may_change_and_be_freed_on_another_thread() {
     check::<Hash>();
     check::<List>();
     check::<Stream>();
+    check::<Json>();
     check::<Bloom>();
 }
 

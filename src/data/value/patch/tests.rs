@@ -4,7 +4,7 @@ use super::*;
 use crate::data::value::parts::tests::{Run, Subject, grown, serialized};
 use crate::data::value::type_tag::TYPE_STRING;
 use crate::data::value::{
-    Bloom, EncodingLimits, Hash, List, Patch, Set, SortedSet, Stream, StreamId, Text, Value,
+    Bloom, EncodingLimits, Hash, Json, List, Patch, Set, SortedSet, Stream, StreamId, Text, Value,
     ValueVariant,
 };
 use crate::rt::test_rng::{TestRng, scaled_rounds};
@@ -23,6 +23,7 @@ fn patchable(value: &mut Value) -> Option<&mut dyn Patchable> {
         Value::Hash(hash) => hash,
         Value::SortedSet(set) => set,
         Value::Stream(stream) => &mut **stream,
+        Value::Json(json) => json,
         Value::Bloom(filter) => &mut **filter,
         Value::Custom(_) => return None,
     })
@@ -121,6 +122,11 @@ fn a_changing_sorted_set_is_copied() {
 #[test]
 fn a_changing_stream_is_copied() {
     check_copy_during_changes::<Stream>();
+}
+
+#[test]
+fn a_changing_document_is_copied() {
+    check_copy_during_changes::<Json>();
 }
 
 #[test]

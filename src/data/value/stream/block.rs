@@ -22,7 +22,7 @@ use crate::data::value::encoding::EncodingLimits;
 use crate::data::value::field::{ByteReader, DeserializeError, put_field};
 
 use super::StreamId;
-use super::packed::{
+use crate::data::value::varint::{
     encoded_string_len, iter_strings, put_string, put_varint, take_string, take_varint, varint_len,
 };
 

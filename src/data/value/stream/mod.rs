@@ -19,7 +19,6 @@ mod id;
 mod id_map;
 mod idempotency;
 mod lag;
-mod packed;
 mod patch;
 mod serialize;
 mod trim;
@@ -36,8 +35,8 @@ use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
 use super::{Relocator, Value, ValueVariant};
 
+use super::varint::encoded_string_len;
 use block::Block;
-use packed::encoded_string_len;
 
 pub use block::{Block as StreamBlock, StreamEntry};
 pub use group::{Consumer, ConsumerGroup, PendingEntry};

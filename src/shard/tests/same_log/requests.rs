@@ -99,6 +99,7 @@ pub fn setup() -> Vec<Words> {
             format!("BF.RESERVE {tag}Bloom 0.1 2"),
             format!("XADD {tag}Stream 1-1 a b"),
             format!("XGROUP CREATE {tag}Stream group 0"),
+            format!(r#"JSON.SET {tag}Json $ {{"a":[1,true,"s"],"b":{{"a":2}},"c":"{large}"}}"#),
         ]);
     }
     let mut requests = Vec::from_iter(
@@ -138,6 +139,25 @@ pub fn request(rng: &mut Rng, spec: &Spec, now_ms: u64) -> Words {
 fn values(spec: &Spec, name: &str, kind: &str) -> &'static [&'static str] {
     match (name, kind) {
         ("script", _) => &SCRIPTS,
+        ("path", _) => &[
+            "$",
+            "$.a",
+            "$.a",
+            "$..a",
+            "$..*",
+            "b.a",
+            "$.b.c",
+            "$.a[?@>0]",
+            "$[",
+        ],
+        ("value", "string") if spec.group == Group::Json => &[
+            "1",
+            "true",
+            r#""s""#,
+            "[1,[2]]",
+            r#"{"a":[0],"b":null}"#,
+            "{",
+        ],
         ("function-code", _) => &[LIBRARY],
         ("function", _) => &["read"],
         ("library-name", _) => &["library"],

@@ -1,4 +1,4 @@
-//! The encodings used within stream blocks: LEB128 integers and length-prefixed strings.
+//! The encodings used within stream blocks and JSON documents: LEB128 integers and length-prefixed strings.
 
 use std::iter;
 

@@ -1,0 +1,175 @@
+//! Applies a path's segments to a document.
+
+use crate::base::limits::JSON_DEPTH_MAX;
+use crate::data::value::json::{Content, Node};
+
+use super::pattern::PatternCache;
+use super::{Budget, PathError, Segment, Selector};
+
+/// The deepest recursion of a walk. A query from the root within a filter starts a new descent, so the depth of the
+/// document does not bound it.
+const RECURSION_MAX: usize = 2 * JSON_DEPTH_MAX + 16;
+
+/// The location of a value, as a list on the stack from its own position up to the root.
+pub(super) struct Trail<'t> {
+    position: u32,
+    parent: Option<&'t Trail<'t>>,
+}
+
+impl Trail<'_> {
+    pub fn location(trail: Option<&Trail<'_>>) -> Vec<u32> {
+        let upwards = std::iter::successors(trail, |trail| trail.parent);
+        let mut location: Vec<u32> = upwards.map(|trail| trail.position).collect();
+        location.reverse();
+        location
+    }
+}
+
+/// Receives each selected value.
+type Visit<'v, 'd> =
+    dyn FnMut(&mut Budget, Node<'d>, Option<&Trail<'_>>) -> Result<(), PathError> + 'v;
+
+/// Receives each child that a selector picks, with its position.
+type Pick<'v, 'w, 'd> = dyn FnMut(&mut Walk<'w, 'd>, usize, Node<'d>) -> Result<(), PathError> + 'v;
+
+/// One evaluation of a path.
+pub(super) struct Walk<'w, 'd> {
+    pub root: Node<'d>,
+    pub budget: &'w mut Budget,
+    pub patterns: PatternCache,
+    recursion: usize,
+}
+
+impl<'w, 'd> Walk<'w, 'd> {
+    #[inline]
+    pub fn new(root: Node<'d>, budget: &'w mut Budget) -> Self {
+        Walk {
+            root,
+            budget,
+            patterns: PatternCache::default(),
+            recursion: 0,
+        }
+    }
+
+    /// Visits what `segments` select from `node`.
+    pub fn follow(
+        &mut self,
+        segments: &[Segment<'_>],
+        node: Node<'d>,
+        trail: Option<&Trail<'_>>,
+        visit: &mut Visit<'_, 'd>,
+    ) -> Result<(), PathError> {
+        self.budget.charge(1)?;
+        let Some((segment, rest)) = segments.split_first() else {
+            return visit(self.budget, node, trail);
+        };
+        let content = node.content();
+        if !matches!(content, Content::Array(_) | Content::Object(_)) {
+            return Ok(());
+        }
+        if self.recursion == RECURSION_MAX {
+            return Err(PathError::TooManySteps);
+        }
+        self.recursion += 1;
+        let below = |position: usize| Trail {
+            position: position as u32,
+            parent: trail,
+        };
+        let pick: &mut Pick<'_, 'w, 'd> =
+            &mut |walk, position, child| walk.follow(rest, child, Some(&below(position)), visit);
+        self.pick_children(&segment.selector, (node, content), pick)?;
+        if segment.is_recursive {
+            for (position, (_, child)) in node.children().enumerate() {
+                self.follow(segments, child, Some(&below(position)), visit)?;
+            }
+        }
+        self.recursion -= 1;
+        Ok(())
+    }
+
+    fn pick_children(
+        &mut self,
+        selector: &Selector<'_>,
+        (node, content): (Node<'d>, Content<'d>),
+        pick: &mut Pick<'_, 'w, 'd>,
+    ) -> Result<(), PathError> {
+        match (selector, content) {
+            (Selector::Name(name), Content::Object(len)) => {
+                self.budget.charge_lookup(len + name.len() / 16)?;
+                if let Some((position, member)) = node.member(name) {
+                    pick(self, position, member)?;
+                }
+            }
+            (Selector::Index(index), Content::Array(len)) => {
+                let position = usize::try_from(from_start(*index, len)).unwrap_or(len);
+                self.budget.charge_lookup(position.min(len))?;
+                if let Some(element) = node.child(position) {
+                    pick(self, position, element)?;
+                }
+            }
+            (Selector::Slice { start, end, step }, Content::Array(len)) => {
+                self.pick_slice((*start, *end, *step), (node, len), pick)?;
+            }
+            (Selector::Wildcard, _) => {
+                for (position, (_, child)) in node.children().enumerate() {
+                    pick(self, position, child)?;
+                }
+            }
+            (Selector::Filter(condition), _) => {
+                self.budget.charge(1)?;
+                for (position, (_, child)) in node.children().enumerate() {
+                    if self.holds(condition, child)? {
+                        pick(self, position, child)?;
+                    }
+                }
+            }
+            (Selector::Union(selectors), _) => {
+                self.budget.charge(selectors.len())?;
+                for selector in selectors {
+                    self.pick_children(selector, (node, content), pick)?;
+                }
+            }
+            (Selector::Name(_) | Selector::Index(_) | Selector::Slice { .. }, _) => {}
+        }
+        Ok(())
+    }
+
+    fn pick_slice(
+        &mut self,
+        (start, end, step): (Option<i64>, Option<i64>, i64),
+        (array, len): (Node<'d>, usize),
+        pick: &mut Pick<'_, 'w, 'd>,
+    ) -> Result<(), PathError> {
+        // With a negative step, `start` is the last position in the range and `end` the one before it.
+        let bound = |index: Option<i64>, default: usize| {
+            index.map_or(default, |index| {
+                let position = from_start(index, len).saturating_add((step < 0).into());
+                position.clamp(0, len as i64) as usize
+            })
+        };
+        let range = match step {
+            0 => return Ok(()),
+            1.. => bound(start, 0)..bound(end, len),
+            ..0 => bound(end, 0)..bound(start, len),
+        };
+        self.budget.charge_lookup(range.start)?;
+        self.budget.charge(range.len())?;
+        let elements = array.children_from(range.start).map(|(_, child)| child);
+        let stride = step.unsigned_abs() as usize;
+        let last = range.len().saturating_sub(1);
+        let elements = range.zip(elements);
+        let pick = |(position, element)| pick(self, position, element);
+        match step > 0 {
+            true => elements.step_by(stride).try_for_each(pick),
+            false => {
+                let picked = Vec::from_iter(elements.skip(last % stride).step_by(stride));
+                picked.into_iter().rev().try_for_each(pick)
+            }
+        }
+    }
+}
+
+/// Resolves an index that counts from the end if it is negative. The result may be out of range.
+fn from_start(index: i64, len: usize) -> i64 {
+    if index < 0 { index + len as i64 } else { index }
+}
