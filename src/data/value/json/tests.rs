@@ -393,3 +393,12 @@ fn costly_paths_are_refused() {
         assert_eq!(result.err(), Some(PathError::TooManySteps));
     }
 }
+
+#[test]
+fn a_long_slice_runs_backwards() {
+    let numbers = Vec::from_iter((0..3000).map(|number| number.to_string()));
+    let json = Json::parse(format!("[{}]", numbers.join(",")).as_bytes()).unwrap();
+    let (text, _) = evaluate(&Path::parse(b"$[-2:4:-7]").unwrap(), json.root()).unwrap();
+    let expected = numbers[5..2999].iter().rev().step_by(7);
+    assert_eq!(text, String::from_iter(expected.cloned()).as_bytes());
+}

@@ -1,5 +1,7 @@
 //! Applies a path's segments to a document.
 
+use std::ops::Range;
+
 use crate::base::limits::JSON_DEPTH_MAX;
 use crate::data::value::json::{Content, Node};
 
@@ -9,6 +11,8 @@ use super::{Budget, PathError, Segment, Selector};
 /// The deepest recursion of a walk. A query from the root within a filter starts a new descent, so the depth of the
 /// document does not bound it.
 const RECURSION_MAX: usize = 2 * JSON_DEPTH_MAX + 16;
+
+const REVERSED_BLOCK_LEN: usize = 1024;
 
 /// The location of a value, as a list on the stack from its own position up to the root.
 pub(super) struct Trail<'t> {
@@ -154,18 +158,23 @@ impl<'w, 'd> Walk<'w, 'd> {
         };
         self.budget.charge_lookup(range.start)?;
         self.budget.charge(range.len())?;
-        let elements = array.children_from(range.start).map(|(_, child)| child);
         let stride = step.unsigned_abs() as usize;
-        let last = range.len().saturating_sub(1);
-        let elements = range.zip(elements);
-        let pick = |(position, element)| pick(self, position, element);
-        match step > 0 {
-            true => elements.step_by(stride).try_for_each(pick),
-            false => {
-                let picked = Vec::from_iter(elements.skip(last % stride).step_by(stride));
-                picked.into_iter().rev().try_for_each(pick)
-            }
+        let elements = |range: Range<usize>| {
+            let children = array.children_from(range.start);
+            range.zip(children.map(|(_, child)| child))
+        };
+        let mut pick = |(position, element)| pick(self, position, element);
+        if step > 0 {
+            return elements(range).step_by(stride).try_for_each(pick);
         }
+        // Children can only be read forwards, so they are reversed a block at a time.
+        for block_start in range.clone().step_by(REVERSED_BLOCK_LEN).rev() {
+            let block = elements(block_start..range.end.min(block_start + REVERSED_BLOCK_LEN));
+            let is_picked = |(position, _): &(usize, _)| (range.end - 1 - position) % stride == 0;
+            let picked = Vec::from_iter(block.filter(is_picked));
+            picked.into_iter().rev().try_for_each(&mut pick)?;
+        }
+        Ok(())
     }
 }
 
