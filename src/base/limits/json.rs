@@ -7,6 +7,10 @@ pub const JSON_DEPTH_MAX: usize = 128;
 /// The largest document in its packed encoding, which is about as long as its text. Strings have the same limit.
 pub const JSON_DOCUMENT_BYTES_MAX: usize = 512 * 1024 * 1024;
 
+/// A command that adds more than this to a document is refused if the document would not fit the lowest `maxmemory`. A
+/// path can put one value in many places, so the request's size says little.
+pub const JSON_UNCHECKED_GROWTH_BYTES: usize = 1024 * 1024;
+
 /// The most text that a command returns for one key. A path can select a value many times, and `INDENT` multiplies.
 pub const JSON_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 

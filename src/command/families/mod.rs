@@ -37,5 +37,6 @@ pub(super) mod server;
 
 // Shared by several families.
 pub(super) mod argument;
+mod memory_limit;
 mod random;
 mod scan;

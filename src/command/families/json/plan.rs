@@ -1,7 +1,8 @@
 //! The edits of one command in one document, collected before any is applied.
 
-use crate::base::limits::{JSON_DEPTH_MAX, JSON_DOCUMENT_BYTES_MAX};
+use crate::base::limits::{JSON_DEPTH_MAX, JSON_DOCUMENT_BYTES_MAX, JSON_UNCHECKED_GROWTH_BYTES};
 use crate::command::context::Context;
+use crate::command::families::memory_limit::MemoryLimit;
 use crate::data::value::Json;
 use crate::data::value::json::{Edit, Located, Node, Path};
 use crate::net::resp::{Error, Reply};
@@ -11,6 +12,8 @@ use super::propagation;
 
 const TOO_DEEP: Error = Error::from_static("ERR recursion limit exceeded");
 const TOO_LARGE: Error = Error::from_static("ERR the document would exceed 512 MB");
+const BEYOND_MAXMEMORY: Error =
+    Error::from_static("OOM the document would be larger than 'maxmemory'");
 
 const _: () = assert!(JSON_DOCUMENT_BYTES_MAX == 512 << 20);
 
@@ -20,15 +23,19 @@ const HEADER_GROWTH_BYTES: usize = 8;
 /// Edits in the order in which they apply. An edit must not move the values that later ones address.
 pub(super) struct Plan<'e> {
     edits: Vec<(Vec<u32>, Edit<'e>)>,
-    /// An upper bound of the document's size after the edits.
     packed_len: usize,
+    /// An upper bound of the bytes that the edits add.
+    growth: usize,
+    memory_limit: MemoryLimit<'e>,
 }
 
 impl<'e> Plan<'e> {
-    pub fn new(json: &Json) -> Plan<'e> {
+    pub fn new(json: &Json, memory_limit: MemoryLimit<'e>) -> Plan<'e> {
         Plan {
             edits: Vec::new(),
             packed_len: json.packed_len(),
+            growth: 0,
+            memory_limit,
         }
     }
 
@@ -48,13 +55,25 @@ impl<'e> Plan<'e> {
         };
         Plan::check_depth(levels + depth)?;
         if let Some(growth @ 1..) = edit.added_bytes().len().checked_sub(replaced_bytes) {
-            self.packed_len += growth + levels * HEADER_GROWTH_BYTES;
-            if self.packed_len > JSON_DOCUMENT_BYTES_MAX {
-                return Err(TOO_LARGE);
-            }
+            self.growth += growth + levels * HEADER_GROWTH_BYTES;
+            self.check_size()?;
         }
         self.edits.push((target.location, edit));
         Ok(())
+    }
+
+    #[inline]
+    fn check_size(&self) -> Result<(), Error> {
+        match self.packed_len + self.growth {
+            bytes if bytes > JSON_DOCUMENT_BYTES_MAX => Err(TOO_LARGE),
+            bytes
+                if self.growth > JSON_UNCHECKED_GROWTH_BYTES
+                    && bytes > self.memory_limit.bytes() =>
+            {
+                Err(BEYOND_MAXMEMORY)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Adds the removal of a child of the array or object at `location`.
@@ -140,10 +159,11 @@ pub(super) fn update_each<'e, R: Clone>(
     path: &Path<'_>,
     decide: impl Fn(Node<'_>) -> Result<Option<Update<'e, R>>, Error>,
 ) -> Result<Vec<Option<R>>, Error> {
+    let limit = MemoryLimit::of(context);
     let planned = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
         let mut targets = Vec::from_iter(path.locate(json.root(), budget)?.into_iter().enumerate());
         targets.sort_unstable_by(|(_, one), (_, other)| other.location.cmp(&one.location));
-        let (mut plan, mut results) = (Plan::new(json), vec![None; targets.len()]);
+        let (mut plan, mut results) = (Plan::new(json, limit), vec![None; targets.len()]);
         for same in targets.chunk_by(|(_, one), (_, next)| one.location == next.location) {
             let Some(update) = decide(same[0].1.node)? else {
                 continue;

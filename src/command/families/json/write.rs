@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use crate::command::context::Context;
+use crate::command::families::memory_limit::MemoryLimit;
 use crate::command::spec::Outcome;
 use crate::data::value::Json;
 use crate::data::value::json::{
@@ -46,8 +47,9 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         let out_of_range = || Error::new(format!("ERR value out of range for {name}"));
         value = precision.apply(value).ok_or_else(out_of_range)?;
     }
+    let limit = MemoryLimit::of(context);
     let plan = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
-        plan_set(json, budget, (&path, &value), condition)
+        plan_set(json, budget, (&path, &value), (condition, limit))
     })?;
     match plan {
         Some(plan) if plan.len() == 0 => return Ok(Reply::Null),
@@ -81,9 +83,9 @@ fn plan_set<'v>(
     json: &Json,
     budget: &mut Budget,
     (path, value): (&Path<'_>, &'v Parsed),
-    condition: Condition,
+    (condition, limit): (Condition, MemoryLimit<'v>),
 ) -> Result<Plan<'v>, Error> {
-    let (mut plan, targets) = (Plan::new(json), path.locate(json.root(), budget)?);
+    let (mut plan, targets) = (Plan::new(json, limit), path.locate(json.root(), budget)?);
     match (targets.is_empty(), condition) {
         (true, Condition::IfPresent) | (false, Condition::IfMissing) => {}
         (true, _) => add_member(json, budget, (path, value), &mut plan)?,
@@ -139,7 +141,7 @@ pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         .collect();
     // A key that is named again gets a draft, which shares its pages with the stored document.
     let mut drafts = HashMap::<&[u8], (Json, Budget)>::new();
-    let mut steps = Vec::with_capacity(triples.len());
+    let (limit, mut steps) = (MemoryLimit::of(context), Vec::with_capacity(triples.len()));
     for (index, (key, path, value)) in triples.iter().enumerate() {
         let draft = match drafts.remove(key) {
             Some(draft) => Some(draft),
@@ -157,7 +159,12 @@ pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
             continue;
         };
         let before = budget.steps();
-        let plan = plan_set(&json, &mut budget, (path, value), Condition::Always);
+        let plan = plan_set(
+            &json,
+            &mut budget,
+            (path, value),
+            (Condition::Always, limit),
+        );
         charge_script(context, budget.steps() - before);
         let plan = Some(plan?).filter(|plan| plan.len() > 0);
         let plan = plan.ok_or(NO_SUCH_PATH)?;
@@ -183,8 +190,9 @@ pub(super) fn merge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     }
     let (key, path) = (args.get(1), Path::parse(args.get(2))?);
     let patch = parse_value(args.get(3))?;
+    let limit = MemoryLimit::of(context);
     let planned = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
-        let (mut plan, targets) = (Plan::new(json), path.locate(json.root(), budget)?);
+        let (mut plan, targets) = (Plan::new(json, limit), path.locate(json.root(), budget)?);
         if targets.is_empty() {
             add_member(json, budget, (&path, &patch), &mut plan)?;
             return Ok((plan.len() > 0).then_some(plan));
@@ -217,8 +225,9 @@ pub(super) fn forget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 
 fn remove(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Outcome<'static> {
     let (key, path) = (args.get(1), optional_path(args, 2, name)?);
+    let limit = MemoryLimit::of(context);
     let plan = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
-        let mut plan = Plan::new(json);
+        let mut plan = Plan::new(json, limit);
         for Located { mut location, .. } in outermost_from_last(path.locate(json.root(), budget)?) {
             if let Some(position) = location.pop() {
                 plan.push_removal(location, position as usize);
@@ -243,8 +252,9 @@ fn remove(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Outcome<'sta
 /// `JSON.CLEAR key [path]`
 pub(super) fn clear<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (key, path) = (args.get(1), optional_path(args, 2, "json.clear")?);
+    let limit = MemoryLimit::of(context);
     let plan = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
-        let mut plan = Plan::new(json);
+        let mut plan = Plan::new(json, limit);
         for target in outermost_from_last(path.locate(json.root(), budget)?) {
             let edit = match target.node.content() {
                 Content::Array(len @ 1..) | Content::Object(len @ 1..) => Edit::remove(0..len),
