@@ -7,6 +7,7 @@ mod differences;
 mod differential;
 mod every_command;
 mod expiry;
+mod json;
 mod many_arguments;
 mod newer_commands;
 mod script_diagnostics;

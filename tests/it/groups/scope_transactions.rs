@@ -60,6 +60,9 @@ pub(super) fn random_line(rng: &mut StdRng, templates: &[&str]) -> String {
 fn replies_equal_those_of_a_single_node() {
     const QUEUED: &[&str] = &[
         "MGET @ @ @ @",
+        "JSON.SET @ $ [1,[2]]",
+        "JSON.MGET @ @ @ $[1]",
+        "JSON.MGET @ @ $[",
         "MSET @ 1 @ 2 @ x",
         "MSET @ 1 @",
         "DEL @ @ @",
