@@ -128,10 +128,8 @@ fn valkey_aliases_set_the_canonical_directives() {
 #[test]
 fn harmless_unsupported_directives_produce_a_notice() {
     for (line, notice) in [
-        (
-            "loadmodule ./modules/rejson.so",
-            "commands are not supported",
-        ),
+        ("loadmodule ./modules/rejson.so", "are built in"),
+        ("bf-initial-size 0", "has no effect"),
         ("loadmodule /usr/lib/valkey/libsearch.so x", "not supported"),
         ("search-timeout 5", "modules cannot be loaded"),
         ("json.max-path-limit 5", "modules cannot be loaded"),

@@ -415,7 +415,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::Masterauth, "masterauth", "\"\"", Text, Runtime, "Password for the REPLICAOF source."),
     directive(Name::Masteruser, "masteruser", "\"\"", Text, Runtime, "User for the REPLICAOF source; empty: the default user."),
     directive(Name::TlsReplication, "tls-replication", "no", Flag, Runtime, "Use TLS to connect to the REPLICAOF source."),
-    directive(Name::ReplicaModules, "replica-modules", "none", Word(&["none", "json", "bloom", "json+bloom"]), Runtime, "The modules that Redis replicas have. Keys of the others' types are not sent. Applies from a replica's next connection."),
+    directive(Name::ReplicaModules, "replica-modules", "none", Word(&["none", "json", "bloom", "json+bloom"]), Runtime, "Modules that Redis replicas have; keys that need another are not sent."),
     directive(Name::ReplBacklogSize, "repl-backlog-size", "1mb", memory(1, i64::MAX), Runtime, "Size of the replication backlog for partial resync of Redis replicas."),
     directive(Name::ReplBacklogTtl, "repl-backlog-ttl", "3600", time(SECOND, 0, i64::MAX), Runtime, "Seconds to keep the backlog after the last replica disconnects; 0: forever."),
     directive(Name::ClusterEnabled, "cluster-enabled", "yes", Flag, Fixed("even a single node is a cluster"), "Redis Cluster commands for clients."),

@@ -77,7 +77,11 @@ fn info_has_well_formed_unique_fields_including_those_that_tools_read() {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
         let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line}"));
-        assert!(names.insert(name.to_string()), "duplicate field {name}");
+        // As in Redis, each module has a line of this name.
+        assert!(
+            names.insert(name.to_string()) || name == "module",
+            "duplicate field {name}"
+        );
     }
     // The fields that redis-benchmark, redis-py, exporters and `redis-cli --stat` read.
     for name in [

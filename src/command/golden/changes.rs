@@ -185,6 +185,9 @@ fn check_rare_writes() -> BTreeSet<String> {
         "XGROUP CREATE ab g 0",
         "XREADGROUP GROUP g one STREAMS ab >",
         "XACK ab g 1",
+        "DEL a",
+        "BF.ADD a x",
+        "BF.LOADCHUNK a 4 abc",
     ] {
         let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
         if run_and_check_changes(&mut fixture, &words) {
@@ -195,27 +198,29 @@ fn check_rare_writes() -> BTreeSet<String> {
     reported
 }
 
+/// The string templates come first.
+const ALL_TEMPLATES: &[&[&str]] = &[
+    STRING_TEMPLATES,
+    COLLECTION_TEMPLATES,
+    SORT_TEMPLATES,
+    STREAM_TEMPLATES,
+    CONSUMER_GROUP_TEMPLATES,
+    HYPERLOGLOG_TEMPLATES,
+    GEO_TEMPLATES,
+    JSON_TEMPLATES,
+    BLOOM_TEMPLATES,
+    FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
+    REDIS_8_TEMPLATES,
+    VALKEY_9_TEMPLATES,
+    OTHER_WRITES,
+    REFERENCE_POLICY_TEMPLATES,
+    IDEMPOTENCY_TEMPLATES,
+];
+
 #[test]
 fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
     let mut reported = check_rare_writes();
-    let all = [
-        STRING_TEMPLATES,
-        COLLECTION_TEMPLATES,
-        SORT_TEMPLATES,
-        STREAM_TEMPLATES,
-        CONSUMER_GROUP_TEMPLATES,
-        HYPERLOGLOG_TEMPLATES,
-        GEO_TEMPLATES,
-        JSON_TEMPLATES,
-        BLOOM_TEMPLATES,
-        FIELD_EXPIRY_AND_CLAIM_TEMPLATES,
-        REDIS_8_TEMPLATES,
-        VALKEY_9_TEMPLATES,
-        OTHER_WRITES,
-        REFERENCE_POLICY_TEMPLATES,
-        IDEMPOTENCY_TEMPLATES,
-    ];
-    let all = all.concat();
+    let all = ALL_TEMPLATES.concat();
     let collections = all[STRING_TEMPLATES.len()..].iter().copied();
     for seed in 0..540 {
         let mut rng = Rng::new(seed);
@@ -225,9 +230,9 @@ fn every_write_command_reports_exactly_the_key_changes_that_it_makes() {
         };
         let mut replica = Replica::new();
         // Use mostly commands for one data type, selected by first letter, so that they find keys of that type.
-        let initials = ["LR", "S", "H", "Z", "X", "P", "G", "J", ""][seed as usize / 2 % 9];
+        let initials = ["LR", "S", "H", "Z", "X", "PF", "G", "J", ""][seed as usize / 2 % 9];
         let is_kind = |command: &&str| {
-            // Blocking commands have the prefix `B`.
+            // Blocking commands and those of Bloom filters have the prefix `B`.
             let name = command.strip_prefix('B').unwrap_or(command);
             name.starts_with(|c| initials.contains(c))
         };

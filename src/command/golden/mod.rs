@@ -237,6 +237,8 @@ fn parse_script(script: &str) -> impl Iterator<Item = (&str, ScriptLine<'_>)> {
     script.lines().filter_map(|line| {
         let step = match line.split_at_checked(1) {
             None => ScriptLine::Comment,
+            // RESP3 booleans are replies.
+            Some(("#", "t" | "f")) => return None,
             Some(("#", _)) => ScriptLine::Comment,
             Some(("!", directive)) => ScriptLine::Directive(directive),
             // Rendered RESP3 set and push replies also start with `~` and `>`, but no space follows.

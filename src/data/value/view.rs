@@ -251,3 +251,8 @@ unsafe impl NonStringValue for SortedSet {
 unsafe impl NonStringValue for Stream {
     const TYPE: NonStringType = NonStringType::Stream;
 }
+
+// SAFETY: as above.
+unsafe impl NonStringValue for Bloom {
+    const TYPE: NonStringType = NonStringType::Bloom;
+}

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::escape;
-use crate::catalog::{Catalog, CatalogChange, Row, Table, version};
+use crate::catalog::{Catalog, CatalogChange, Feature, Row, Table, version};
 use crate::command::{ConfiguredUsers, users};
 use crate::raft::response::{parse_error, unsupported};
 use crate::raft::{Member, PeerCall};
@@ -47,6 +47,10 @@ pub struct InitialSettings {
 impl InitialSettings {
     pub fn new(config: &Config, users: &ConfiguredUsers) -> InitialSettings {
         let mut own = CatalogChange::from_settings(config.lines_for_all());
+        // Earlier releases ignored the settings of Bloom filters, so these must not keep a cluster from starting.
+        if !Feature::ModuleTypes.is_in(config.cluster_version_max().min(version::supported())) {
+            own.rows.retain(|row| !row.name.starts_with(b"bf-"));
+        }
         let users = users.change_to_match_settings(&Catalog::default());
         let groups = (config.initial_groups() > 1)
             .then(|| CatalogChange::plan_groups(config.initial_groups()));

@@ -14,7 +14,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("ECHO hello", "hello"), ("TIME", "[1* *]"),
     ("AUTH x", "-ERR AUTH <password> called without any password configured for the default user. *"),
     ("AUTH default x", "OK"), ("AUTH nobody x", "-WRONGPASS *"),
-    ("HELLO", "[server redis version 7.4* proto :2 id :* mode standalone role master modules []]"), ("HELLO 4", "-NOPROTO *"),
+    ("HELLO", "[server redis version 7.4* proto :2 id :* mode standalone role master modules [[name ReJSON *] [name bf *]]]"), ("HELLO 4", "-NOPROTO *"),
     ("SELECT 3", "OK"), ("SELECT 99", "-ERR DB index is out of range"), ("SELECT x", "-ERR value is not an integer or out of range"),
     ("MULTI", "OK"), ("DISCARD", "OK"), ("DISCARD", "-ERR DISCARD without MULTI"), ("WATCH k", "OK"), ("UNWATCH", "OK"),
     ("MULTI", "OK"), ("PING", "QUEUED"), ("EXEC", "[PONG]"), ("EXEC", "-ERR EXEC without MULTI"),

@@ -26,7 +26,7 @@ use crate::rt::memory::round_up_to_size_class;
 use super::field::{DeserializeError, put_count, put_field};
 use super::parts::{Indivisible, Sequence, ValueSnapshot};
 use super::type_tag::TYPE_BLOOM;
-use super::{NonStringType, NonStringValue, Relocator, Value, ValueVariant};
+use super::{Relocator, Value, ValueVariant};
 
 pub use outline::{BloomLayer, BloomOutline, BloomParameters, GrowthError};
 
@@ -303,9 +303,4 @@ impl ValueVariant for Bloom {
             |bitmaps, positions, out| copy_bytes(bitmaps, positions, out),
         )
     }
-}
-
-// SAFETY: no other implementor of `NonStringValue` uses `NonStringType::Bloom`.
-unsafe impl NonStringValue for Bloom {
-    const TYPE: NonStringType = NonStringType::Bloom;
 }

@@ -73,8 +73,7 @@ impl BloomLayer {
         if error_rate <= 0.0 {
             return Err(GrowthError::ErrorRateUnderflow);
         }
-        // The platform's logarithm could differ between replicas.
-        let bits_per_item = -libm::log(error_rate) / ROUNDED_LN_2_SQUARED;
+        let bits_per_item = negative_ln(error_rate) / ROUNDED_LN_2_SQUARED;
         let word_count = ((capacity as f64 * bits_per_item) as u64)
             .div_ceil(64)
             .max(1);
@@ -105,6 +104,27 @@ impl BloomLayer {
             && self.bit_count > 0
             && self.bit_count.is_multiple_of(8)
     }
+}
+
+/// -ln(x) for x between 0 and 1/2, rounded from about 68 correct bits.
+///
+/// The platform's logarithm could differ between replicas, and `libm`'s differs from Redis' in the last bit.
+fn negative_ln(x: f64) -> f64 {
+    const MANTISSA_BITS: u32 = f64::MANTISSA_DIGITS;
+    const FRACTION_BITS: u32 = 127 - MANTISSA_BITS;
+    // -ln(1 - t) is the sum of t^n / n. With t at most 1/2, each term adds a bit.
+    let series = |mantissa: f64| {
+        let t = ((1.0 - mantissa) * (1u64 << MANTISSA_BITS) as f64) as u128;
+        let mut power = 1u128 << FRACTION_BITS;
+        let terms = (1..=u128::from(FRACTION_BITS)).map(|n| {
+            power = (power * t) >> MANTISSA_BITS;
+            power / n
+        });
+        terms.sum::<u128>()
+    };
+    let (mantissa, exponent) = libm::frexp(x);
+    let sum = series(mantissa) + u128::from(exponent.unsigned_abs()) * series(0.5);
+    sum as f64 / (1u128 << FRACTION_BITS) as f64
 }
 
 /// All of a filter but its bitmaps.

@@ -1,4 +1,4 @@
-//! Tests of a filter's limits, samples and memory figure. `rdb/bloom.rs` compares its bits with Redis'.
+//! Tests of a filter's limits, samples and memory figure. The commands' tests compare its bits with Redis'.
 
 use super::*;
 use crate::base::limits::BLOOM_BYTES_MAX;
