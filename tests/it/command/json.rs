@@ -84,18 +84,15 @@ fn commands_on_keys_of_several_shards_reply_as_on_one() {
 }
 
 #[test]
-fn costly_paths_count_against_the_limits_of_a_script() {
-    let server = Server::start(&["--script-max-memory", "8mb"]);
+fn the_steps_of_a_path_count_against_the_work_limit_of_a_script() {
+    let server = Server::start(&[]);
     let mut client = server.client();
-    client.run(&format!("JSON.SET k $ [{}]", vec!["[]"; 1000].join(",")));
-    let script = "for i = 1, 100 do redis.call('JSON.ARRAPPEND', KEYS[1], '$[*]', ARGV[1]) end";
-    let value = format!("\"{}\"", "x".repeat(1000));
-    let reply = client.call(&["EVAL", script, "1", "k", &value]);
-    assert!(
-        format_reply(&reply).contains("script-max-memory"),
-        "{reply:?}"
-    );
-    assert!(client.run("JSON.ARRLEN k [0]").int() < 10);
+    client.run("CONFIG SET script-max-work 10000000");
+    client.run(&format!("JSON.SET k $ {}", large_document(2000)));
+    let script = "for i = 1, 200 do redis.call('JSON.GET', KEYS[1], ARGV[1]) end return 1";
+    let mut run = |path| format_reply(&client.call(&["EVAL", script, "1", "k", path]));
+    assert_eq!(run("$.missing"), ":1");
+    assert!(run("$..missing").contains("script-max-work"));
 }
 
 #[test]
