@@ -65,6 +65,7 @@ BENCHMARKS = {
     "transactions": Benchmark("perf/groups BINARY --parts transactions --rounds 3"),
     "large-move": Benchmark("perf/groups BINARY --parts large-move --rounds 1"),
     "order": Benchmark("perf/groups BINARY --parts order --rounds 3"),
+    "types": Benchmark("perf/module-types BINARY"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
@@ -310,7 +311,7 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
     "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
     "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
-    "order": verbatim("order"), "large-move": verbatim("large-move"),
+    "order": verbatim("order"), "large-move": verbatim("large-move"), "types": verbatim("types"),
     "archive": verbatim("archive"), "broken-links": broken_links, "headline": headline,
     "cores-one-client": verbatim("cores-one-client"), "limit": verbatim("limit"),
     "round-trips": verbatim("round-trips"), "replicated": verbatim("replicated"),

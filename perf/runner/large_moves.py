@@ -10,8 +10,8 @@ import random
 import statistics
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 
 from . import harness, moves
 from .harness import Server
@@ -44,22 +44,21 @@ def used_mb(node: Server) -> float:
     return int(node.info("memory")["used_memory"]) / 1e6
 
 
-def fill(source: Server, kind: str) -> int:
-    """Returns the number of items."""
+def fill(source: Server, kind: str) -> list[list[bytes]]:
+    """Creates `KEY`, and returns pipelines that change it."""
     count = 0
     while (source.ask("MEMORY", "USAGE", KEY) or 0) < KEY_BYTES or kind == "string" and count < KEY_BYTES // 200:
         harness.pipe(source, (harness.encode(*TYPES[kind][0](n)) for n in range(count, count + BATCH)))
         count += BATCH
-    return count
+    return [[harness.encode(*words) for n in random.sample(range(count), 12) for words in TYPES[kind][1](n)]
+            for _ in range(4000)]
 
 
-def measure(stack: ExitStack, source: Server, target: Server, kind: str) -> list[float]:
+def measure(stack: ExitStack, source: Server, target: Server, load: list[list[bytes]]) -> list[float]:
     """The figures of `COLUMNS`."""
-    count, done = fill(source, kind), multiprocessing.get_context("fork").Event()
+    done = multiprocessing.get_context("fork").Event()
     # Let a checkpoint end.
     time.sleep(2 * moves.CALM_S)
-    load = [[harness.encode(*words) for n in random.sample(range(count), 12) for words in TYPES[kind][1](n)]
-            for _ in range(4000)]
     probes: list[tuple[Server, Words]] = [(source, ("INCR", moves.MOVED_KEY))]
     others = ((source, moves.STAYING_KEY), (target, TARGET_KEY))
     probes += [(node, ("GET", key)) for node, key in others] + [(node, ("SET", key, "v")) for node, key in others]
@@ -96,17 +95,24 @@ def measure(stack: ExitStack, source: Server, target: Server, kind: str) -> list
             *(max(ms for at, ms in one if first <= at < last) for one in (reads, writes) for first, last in windows)]
 
 
+@contextmanager
+def logs_in_memory() -> Iterator[None]:
+    """For the nodes that start meanwhile, which would otherwise share one disk."""
+    previous, tempfile.tempdir = tempfile.tempdir, moves.MEMORY_FOLDER
+    try:
+        yield
+    finally:
+        tempfile.tempdir = previous
+
+
 def run(options: argparse.Namespace, start_groups: Callable[[ExitStack], list[list[Server]]]) -> None:
-    """`start_groups` starts two groups of one node. Their logs are in memory, because they would share one disk."""
+    """`start_groups` starts two groups of one node."""
     harness.header("type", *COLUMNS)
     for kind in options.large_types:
         rounds = []
         for _ in range(options.rounds):
             with ExitStack() as stack:
-                previous, tempfile.tempdir = tempfile.tempdir, moves.MEMORY_FOLDER
-                try:
+                with logs_in_memory():
                     (source,), (target,) = start_groups(stack)
-                finally:
-                    tempfile.tempdir = previous
-                rounds.append(measure(stack, source, target, kind))
+                rounds.append(measure(stack, source, target, fill(source, kind)))
         harness.row(kind, *map(statistics.median, zip(*rounds)))  # noqa: B905
