@@ -19,7 +19,16 @@ const DEFAULT_COUNT: usize = 10;
 /// The header that marks a request as coming from the web console.
 const CONSOLE_HEADER: &str = "quorate-console";
 
-const BUILTIN_TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
+const BUILTIN_TYPES: [&str; 8] = [
+    "string",
+    "list",
+    "set",
+    "zset",
+    "hash",
+    "stream",
+    "ReJSON-RL",
+    "MBbloom--",
+];
 
 /// Works like `SCAN`: the cursor `"0"` marks the last page. Lists only keys that the user may access.
 pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {

@@ -4,6 +4,47 @@
 const PART = 100;
 const TEXT = 16384;
 
+/// The most memory of a JSON value that is shown whole, and the most members of an object whose names are read.
+const JSON_BYTES = 65536;
+const JSON_MEMBERS = 10000;
+
+/// The value at a JSONPath: its text if it is small, or else its children, each of which opens in `place`.
+async function showJson(place, read, path, from = 0) {
+  // Of each match. RESP3 wraps some replies in a second array.
+  const each = async (command, at) => [await read(command, at)].flat(Infinity);
+  const open = (...where) => showJson(place, read, ...where).catch(showError);
+  const [type, ...others] = await each('JSON.TYPE', path);
+  const size = (await each('JSON.DEBUG MEMORY', path)).reduce((sum, one) => sum + one, 0);
+  const note = (text) => h('p', { class: 'quiet' }, text);
+  let shown;
+  if (type == null) {
+    shown = [note('Nothing is at this path.')];
+  } else if (size <= JSON_BYTES) {
+    // The node indents, because parsing here would change numbers and the order of members.
+    const matches = await read('JSON.GET', 'INDENT', '  ', 'NEWLINE', '\n', 'SPACE', ' ', path);
+    shown = [h('pre', null, matches.slice(2, -2).replace(/^ {2}/gm, ''))];
+  } else if (!others.length && (type === 'array' || type === 'object')) {
+    const [length] = await each(type === 'array' ? 'JSON.ARRLEN' : 'JSON.OBJLEN', path);
+    let steps = [];
+    if (type === 'array') steps = Array.from({ length: Math.min(PART, length - from) }, (_, at) => from + at);
+    else if (length <= JSON_MEMBERS) steps = (await read('JSON.OBJKEYS', path))[0].slice(from, from + PART);
+    const child = (step) => h('button', { class: 'plain mono', onclick: () => open(`${path}[${JSON.stringify(step)}]`) }, step);
+    shown = [
+      note(`An ${type} of ${length} ${type === 'array' ? 'elements' : 'members'}, ${bytes(size)}. ${steps.length ? 'Choose one.' : 'Enter a path.'}`),
+      steps.length ? table([type === 'array' ? 'Index' : 'Member'], steps.map((step) => [child(step)])) : null,
+      steps.length && from + PART < length ? h('button', { onclick: () => open(path, from + PART) }, 'Next') : null,
+    ];
+  } else {
+    shown = [note(`Too large to show: ${bytes(size)}.`)];
+  }
+  const input = h('input', { 'aria-label': 'JSONPath', value: path, pattern: '\\$.*', required: true });
+  const submit = (event) => {
+    event.preventDefault();
+    open(input.value);
+  };
+  place.replaceChildren(h('form', { class: 'row', onsubmit: submit }, input, h('button', null, 'Open')), ...shown.filter(Boolean));
+}
+
 /// Of each type: how a part of it is read from a position on, and what is shown. Each answers rows and where the
 /// next part begins, if there is one.
 const types = {
@@ -44,6 +85,14 @@ const types = {
     const rest = length > TEXT ? h('p', { class: 'quiet' }, `The first ${bytes(TEXT)} of ${bytes(length)}.`) : null;
     return { whole: [h('pre', null, shown), rest] };
   },
+  async 'ReJSON-RL'(read) {
+    const place = h('div');
+    await showJson(place, read, '$');
+    return { whole: [place] };
+  },
+  async 'MBbloom--'(read) {
+    return { whole: [facts(Object.entries(await read('BF.INFO')).filter(([, value]) => value != null))] };
+  },
 };
 
 const left = (ms) => (ms == null ? '' : ms < 0 ? 'never' : `in ${duration(Math.ceil(ms / 1000))}`);
@@ -54,6 +103,7 @@ views.keys = {
   show() {
     this.pattern = h('input', { 'aria-label': 'Pattern', placeholder: 'Pattern, e.g. user:*', value: this.pattern?.value ?? '' });
     this.db = h('select', { 'aria-label': 'Database' }, Array.from({ length: 16 }, (_, db) => h('option', { value: db }, `Database ${db}`)));
+    this.type = h('select', { 'aria-label': 'Type' }, h('option', { value: '' }, 'Any type'), Object.keys(types).map((name) => h('option', null, name)));
     this.list = h('tbody');
     this.more = h('button', { onclick: () => this.load() }, 'More keys');
     this.value = h('section', { 'aria-live': 'polite', 'aria-label': 'Value' }, h('p', { class: 'quiet' }, 'Choose a key.'));
@@ -69,7 +119,7 @@ views.keys = {
     }, () => {});
     this.begin();
     return [
-      h('form', { class: 'row', onsubmit: search }, this.pattern, this.db, h('button', null, 'Show')),
+      h('form', { class: 'row', onsubmit: search }, this.pattern, this.db, this.type, h('button', null, 'Show')),
       scope,
       h('div', { class: 'keys' },
         h('div', null, h('div', { class: 'scroll list' }, h('table', null, h('thead', null, h('tr', null, head)), this.list)), h('p', null, this.more)),
@@ -86,10 +136,10 @@ views.keys = {
     const list = this.list;
     this.more.disabled = true;
     try {
-      const [match, db] = [this.pattern.value || '*', this.db.value];
+      const [match, db, type] = [this.pattern.value || '*', this.db.value, this.type.value];
       let found = [];
       for (let looks = 0; looks < 20 && found.length < 50; looks += 1) {
-        const query = new URLSearchParams({ match, db, cursor: this.cursor, count: looks ? 5000 : 100 });
+        const query = new URLSearchParams({ match, db, ...(type && { type }), cursor: this.cursor, count: looks ? 5000 : 100 });
         const page = await call(`/v1/keys?${query}`, { headers: { 'Quorate-Console': '1' } });
         found = found.concat(page.keys);
         this.cursor = page.cursor;
@@ -122,7 +172,7 @@ views.keys = {
     return h('tr', null, [button, type ?? '', left(ttl), size == null ? '' : bytes(size)].map((cell) => h('td', null, cell)));
   },
   async open(key, db) {
-    const read = async (command, ...words) => (await post([command, key, ...words], `?db=${db}`)).result;
+    const read = async (command, ...words) => (await post([...command.split(' '), key, ...words], `?db=${db}`)).result;
     try {
       const [[type, ttl, size, encoding]] = await this.about([key], db);
       if (type === 'none') {

@@ -25,6 +25,9 @@ const VALUES = {
   scores: ['2.5', 'ada'],
   events: ['kind: login'],
   json: ['"deep": ['],
+  document: ['"z": 1.0,', '18446744073709551615'],
+  seen: ['Capacity', '100'],
+  large: ['An object of 2 members'],
   '\\xff\\x00': ['binary'],
 };
 
@@ -41,7 +44,7 @@ async function main() {
     await page.goto(address);
     return page;
   };
-  const see = (page, text) => page.locator('#content').getByText(text).first().waitFor();
+  const see = (page, text) => page.locator('#content').getByText(text).and(page.locator(':visible')).first().waitFor();
 
   for (const [width, scheme] of [[1280, 'light'], [360, 'dark']]) {
     const page = await open(width, scheme);
@@ -63,6 +66,22 @@ async function main() {
     for (const text of texts) await page.getByRole('region', { name: 'Value' }).getByText(text).first().waitFor();
   }
   if (pictures) await page.screenshot({ path: `${pictures}/value.png`, fullPage: true });
+
+  // A large document opens one level at a time.
+  const value = page.getByRole('region', { name: 'Value' });
+  await page.getByRole('button', { name: 'large', exact: true }).click();
+  for (const name of ['"rows"', 'Next', '101']) await value.getByRole('button', { name, exact: true }).click();
+  await see(page, 'row 101 ');
+  for (const [path, text] of [['$.text', 'Too large to show'], ['$.absent', 'Nothing is at this path']]) {
+    await value.getByLabel('JSONPath').fill(path);
+    await page.keyboard.press('Enter');
+    await see(page, text);
+  }
+  await page.getByLabel('Type', { exact: true }).selectOption('MBbloom--');
+  await page.getByRole('button', { name: 'Show' }).click();
+  await page.getByRole('button', { name: 'seen' }).waitFor();
+  assert.equal(await page.getByRole('button', { name: 'queue' }).count(), 0);
+
   // What a value holds is text.
   assert.equal(await page.evaluate(() => window.stolen), undefined);
 
@@ -80,7 +99,7 @@ async function main() {
   await page.keyboard.press('ArrowUp');
   assert.equal(await page.getByLabel('Command', { exact: true }).inputValue(), 'GET greeting');
 
-  await page.getByLabel('Command', { exact: true }).fill('INCRBY large 9007199254740993');
+  await page.getByLabel('Command', { exact: true }).fill('INCRBY counter 9007199254740993');
   await page.keyboard.press('Enter');
   await see(page, '(number) 9007199254740993');
 

@@ -18,12 +18,17 @@ fn every_console_view_opens_in_chromium() {
         "ZADD scores 2.5 ada",
         "XADD events * kind login",
         r#"SET json {"deep":[1,2]}"#,
+        r#"JSON.SET document $ {"z":1.0,"a":18446744073709551615}"#,
+        "BF.ADD seen ada",
         "CONFIG SET slowlog-log-slower-than 1000",
         "DEBUG SLEEP 0.01",
     ] {
         assert!(!resp_client.run(line).is_error(""), "{line}");
     }
     assert_eq!(resp_client.call(&[&b"SET"[..], b"\xff\0", b"binary"]), ok());
+    let rows = Vec::from_iter((0..200).map(|row| format!("row {row:<500}")));
+    let large = serde_json::json!({ "\"rows\"": rows, "text": "x".repeat(100_000) }).to_string();
+    assert_eq!(resp_client.call(&["JSON.SET", "large", "$", &large]), ok());
     assert_eq!(resp_client.run("CLIENT SETNAME watcher"), ok());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/api/http/console.js");
     let screenshot_dir = std::env::var("QUORATE_PICTURES").ok();

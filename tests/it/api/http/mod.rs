@@ -5,6 +5,7 @@ mod auth;
 mod bad_requests;
 mod changes;
 mod console;
+mod documents;
 mod groups;
 mod health;
 mod metrics;
