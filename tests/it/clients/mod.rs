@@ -2,13 +2,14 @@
 //!
 //! `scripts/install` installs redis-py into `.venv`, and the JavaScript clients into `node_modules` in this folder. The
 //! other clients are Debian packages. A missing client fails its test. `current/` pins newer releases than the
-//! applications in `apps/` accept; its redis-py is installed into `.cache/redis-py`.
+//! applications in `apps/` accept; its Python packages, and redis-py's own tests, are installed into `.cache/redis-py`.
 
 mod benchmark;
 mod cluster;
 mod command_line;
 mod failover;
 mod handoff;
+mod json_and_bloom;
 mod redis_rs;
 pub mod split;
 mod tls;
