@@ -319,14 +319,7 @@ fn unimplemented_redis_and_valkey_commands_are_reported_as_unsupported() {
     let missing = theirs.filter(|(name, _)| !quorate.contains_key(*name));
     let mut names: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
     // Commands of modules that the reference servers are built without.
-    names.extend([
-        "JSON.GET",
-        "FT.SEARCH",
-        "FT._LIST",
-        "TS.ADD",
-        "CF.ADD",
-        "TOPK.LIST",
-    ]);
+    names.extend(["FT.SEARCH", "FT._LIST", "TS.ADD", "CF.ADD", "TOPK.LIST"]);
     names.retain(|name| {
         let error = with_line_args(&name.replace('|', " "), |args| resolve(args).unwrap_err());
         !error.0.contains("is not supported by quorate")

@@ -186,8 +186,10 @@ mod tests {
                 Err("ERR the command 'cluster meet' is not supported by quorate"),
             ),
             (
-                "JSON.SET k $ 1",
-                Err("ERR the command 'json.set' is not supported by quorate, which has no JSON"),
+                "TS.ADD k 1 1",
+                Err(
+                    "ERR the command 'ts.add' is not supported by quorate, which has no time series",
+                ),
             ),
             (
                 "foo a b",

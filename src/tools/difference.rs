@@ -1,7 +1,7 @@
 //! Compares two copies of a key, for differences that a client could observe.
 //!
-//! Not compared: encodings, the order of unordered collections, a HyperLogLog's cached count, and access statistics
-//! (idle times of keys, consumers and pending entries).
+//! Not compared: encodings, the order of unordered collections and of a JSON object's members, a HyperLogLog's cached
+//! count, and access statistics (idle times of keys, consumers and pending entries).
 
 use crate::base::clock;
 use crate::command::hll_registers;
@@ -74,7 +74,7 @@ pub fn compare_dumps(
             Ok(()) => Verdict::Same,
             Err(aspect) => Verdict::Differs(aspect),
         },
-        (None, None) => Verdict::Incomparable("a type that quorate does not have".into()),
+        (None, None) => Verdict::Incomparable("a value that quorate cannot load".into()),
         _ => Verdict::Differs("type"),
     }
 }

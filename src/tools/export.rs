@@ -227,7 +227,7 @@ fn write_jsonl(
 
 /// Concatenates the snapshots, passes each item and a final [`Item::End`] to `encode`, and writes its output to
 /// `target`. The caller must already have sent `SYNC` to the first source. Values that the reader cannot decode, such
-/// as those of modules, are skipped and added to `omissions`. Slots that no snapshot covers are recorded in the file.
+/// as time series, are skipped and added to `omissions`. Slots that no snapshot covers are recorded in the file.
 fn transcode_snapshots(
     sources: &mut [SnapshotSource],
     mut target: Box<dyn BackupWriter>,

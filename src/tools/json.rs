@@ -3,7 +3,8 @@
 
 use crate::data::rdb::{Entry, Item, RdbDialect, read_value};
 use crate::data::value::{
-    ConsumerGroup, EncodingLimits, Hash, IdempotencyState, Stream, StreamId, Value, ValueRef,
+    Bloom, BloomLayer, BloomOutline, ConsumerGroup, EncodingLimits, Hash, IdempotencyState, Stream,
+    StreamId, Value, ValueRef,
 };
 use crate::net::resp::format_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
@@ -113,11 +114,7 @@ pub fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
         return out.push(b'"');
     }
     let Ok(text) = std::str::from_utf8(bytes) else {
-        push_str(out, "{\"hex\":\"");
-        bytes
-            .iter()
-            .for_each(|byte| push_str(out, &format!("{byte:02x}")));
-        return push_str(out, "\"}");
+        return write_hex(bytes, out);
     };
     out.push(b'"');
     for character in text.chars() {
@@ -130,6 +127,17 @@ pub fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
         }
     }
     out.push(b'"');
+}
+
+fn write_hex(bytes: &[u8], out: &mut Vec<u8>) {
+    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+    push_str(out, "{\"hex\":\"");
+    out.extend(
+        bytes
+            .iter()
+            .flat_map(|byte| [byte >> 4, byte & 15].map(digit)),
+    );
+    push_str(out, "\"}");
 }
 
 /// Writes a JSON member name. Names must be text, so binary ones are escaped. `escapes` is true if any name on this
@@ -183,14 +191,13 @@ fn write_value(value: &Value, escapes: bool, out: &mut Vec<u8>) {
             );
         }
         ValueRef::Stream(stream) => write_stream(stream, out),
-        ValueRef::Json(json) => json.write_text(out),
-        ValueRef::Bloom(filter) => {
-            let mut content = filter.outline().to_bytes();
-            filter
-                .layers()
-                .for_each(|(_, bitmap)| content.extend_from_slice(bitmap));
-            write_bytes(&content, out);
+        ValueRef::Json(document) => {
+            // As a string, so that tools which sort members or round numbers cannot change it.
+            let mut text = Vec::new();
+            document.write_text(&mut text);
+            write_bytes(&text, out);
         }
+        ValueRef::Bloom(filter) => write_bloom(filter, out),
         ValueRef::Custom(custom) => {
             let mut content = Vec::new();
             custom.write(&mut content);
@@ -219,6 +226,45 @@ fn write_hash(hash: &Hash, escapes: bool, out: &mut Vec<u8>) {
             push_str(out, &at_ms.to_string());
         });
     }
+}
+
+fn write_bloom(filter: &Bloom, out: &mut Vec<u8>) {
+    let BloomOutline {
+        item_count,
+        expansion,
+        is_scaling,
+        ..
+    } = filter.outline();
+    push_str(
+        out,
+        &format!(
+            r#"{{"items":{item_count},"expansion":{expansion},"scaling":{is_scaling},"layers":"#
+        ),
+    );
+    write_joined(*b"[]", filter.layers(), out, |(layer, bitmap), out| {
+        let BloomLayer {
+            capacity,
+            error_rate,
+            hash_count,
+            bits_per_item,
+            bit_count,
+            item_count,
+        } = layer;
+        push_str(
+            out,
+            &format!(r#"{{"items":{item_count},"capacity":{capacity},"error_rate":{error_rate:?}"#),
+        );
+        push_str(
+            out,
+            &format!(
+                r#","hashes":{hash_count},"bits_per_item":{bits_per_item:?},"bits":{bit_count}"#
+            ),
+        );
+        push_str(out, r#","bitmap":"#);
+        write_hex(bitmap, out);
+        out.push(b'}');
+    });
+    out.push(b'}');
 }
 
 fn format_stream_id(id: StreamId) -> String {

@@ -7,8 +7,9 @@ use serde_json::Value as Json;
 use crate::base::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::data::rdb::{Entry, Item, RdbDialect, RdbFormat, write_value};
 use crate::data::value::{
-    ConsumerGroup, Custom, EncodingLimits, Hash, IdempotencyState, IdempotencyWindow, List, Set,
-    SortedSet, Stream, StreamId, Text, Value, ValueVariant,
+    Bloom, BloomLayer, BloomOutline, ConsumerGroup, Custom, EncodingLimits, Hash, IdempotencyState,
+    IdempotencyWindow, Json as Document, List, Set, SortedSet, Stream, StreamId, Text, Value,
+    ValueVariant,
 };
 use crate::net::resp::parse_double;
 use crate::storage::backup_store::MISSING_SLOTS_FIELD;
@@ -308,6 +309,10 @@ fn parse_value(kind: &str, line: &Json) -> Option<Value> {
             set.into_value()
         }
         "stream" => parse_stream(json, line.get("stream"), limits)?.into_value(),
+        Document::TYPE_NAME => Document::parse(json.as_str()?.as_bytes())
+            .ok()?
+            .into_value(),
+        Bloom::TYPE_NAME => parse_bloom(json)?.into_value(),
         _ => {
             let version = u32::try_from(json["version"].as_u64()?).ok()?;
             Custom::read(kind.as_bytes(), version, &parse_bytes(&json["content"])?)
@@ -315,6 +320,27 @@ fn parse_value(kind: &str, line: &Json) -> Option<Value> {
                 .into_value()
         }
     })
+}
+
+fn parse_bloom(json: &Json) -> Option<Bloom> {
+    let layers = parse_array(&json["layers"], |layer| {
+        Some(BloomLayer {
+            capacity: layer["capacity"].as_u64()?,
+            error_rate: layer["error_rate"].as_f64()?,
+            hash_count: layer["hashes"].as_u64()?.try_into().ok()?,
+            bits_per_item: layer["bits_per_item"].as_f64()?,
+            bit_count: layer["bits"].as_u64()?,
+            item_count: layer["items"].as_u64()?,
+        })
+    });
+    let outline = BloomOutline {
+        item_count: json["items"].as_u64()?,
+        expansion: json["expansion"].as_u64()?.try_into().ok()?,
+        is_scaling: json["scaling"].as_bool()?,
+        layers: layers?,
+    };
+    let bitmaps = parse_array(&json["layers"], |layer| parse_bytes(&layer["bitmap"]))?;
+    Bloom::from_bitmaps(outline, bitmaps).ok()
 }
 
 /// Parses a stream id of the form `MS-SEQ`.

@@ -107,7 +107,7 @@ impl Loader {
         {
             return self.send_set(entry.key, expires_at_ms, &text.as_bytes());
         }
-        if entry.is_large_bloom_filter() {
+        if entry.is_large_module_value() {
             self.pipeline.push(&[b"UNLINK", entry.key])?;
             return self.send_append_commands(entry.key, expires_at_ms, &value()?);
         }

@@ -2,7 +2,10 @@
 
 use std::io::Cursor;
 
-use quorate::data::rdb::{FileReader, Item, RdbDialect, RdbFormat, read_value, write_value};
+use quorate::data::rdb::{
+    FileReader, Item, ModuleId, RdbDialect, RdbFormat, put_length, put_string, read_value,
+    write_value,
+};
 use quorate::data::value::{EncodingLimits, Value};
 
 /// Heap bytes that a value may use per input byte, in addition to a fixed allowance. LZF expands by a factor of up to
@@ -38,7 +41,9 @@ pub fn check(version: u8, data: &[u8]) {
         match item {
             Item::End => break,
             Item::Entry(entry) => {
-                assert!(entry.content.len() <= file.len() + 16);
+                // Only a document in CBOR is rewritten, as text.
+                let is_json = ModuleId::of_content(entry.content) == Some(ModuleId::JSON_TEXT);
+                assert!(is_json || entry.content.len() <= file.len() + 16);
                 let Some(value) = read_value(entry.content, dialect, &limits) else {
                     continue;
                 };
@@ -54,4 +59,13 @@ pub fn check(version: u8, data: &[u8]) {
             _ => {}
         }
     }
+}
+
+/// Reads `data` as the CBOR of a JSON document, which mutations of a whole file rarely leave framed.
+pub fn check_cbor(version: u8, data: &[u8]) {
+    // The module type and a key; the id of `ReJSON-RL` 4 and the opcode of a string.
+    let mut record = b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05".to_vec();
+    put_string(data, &mut record);
+    put_length(0, &mut record);
+    check(version, &record);
 }

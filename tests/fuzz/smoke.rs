@@ -63,6 +63,11 @@ fn the_rdb_reader_survives_mutated_input() {
     run_target(&seeds, ROUNDS / 2, rdb::check);
 }
 
+#[test]
+fn the_cbor_reader_survives_mutated_input() {
+    run_target(&seed_inputs("cbor"), ROUNDS / 6, rdb::check_cbor);
+}
+
 /// Runs `check` on each seed input with every value of its first argument (the read size or RDB version), then on
 /// `rounds` mutated inputs.
 fn run_target(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {

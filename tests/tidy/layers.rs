@@ -56,6 +56,7 @@ const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
         "reqwest",
         &["src/net/http_client.rs", "src/storage/backup_store/"],
     ),
+    ("ciborium_ll", &["src/data/rdb/cbor.rs"]),
     ("snow", &["src/raft/network/"]),
 ];
 

@@ -11,6 +11,16 @@ pub const JSON_DOCUMENT_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// path can put one value in many places, so the request's size says little.
 pub const JSON_UNCHECKED_GROWTH_BYTES: usize = 1024 * 1024;
 
+/// The longest text of a document, which an RDB file may hold. An escape takes six bytes for one.
+pub const JSON_TEXT_BYTES_MAX: usize = 6 * JSON_DOCUMENT_BYTES_MAX;
+
+/// The longest text into which a document in CBOR is converted. `RESTORE` allocates it on every replica.
+pub const JSON_CBOR_TEXT_BYTES_MAX: usize = 2 * JSON_DOCUMENT_BYTES_MAX;
+
+/// Imports send a larger document in pieces of this packed size, whose text always fits in one argument.
+pub const JSON_PIECE_BYTES: usize = 64 * 1024 * 1024;
+const _: () = assert!(6 * JSON_PIECE_BYTES < super::BULK_BYTES_MAX);
+
 /// The most text that a command returns for one key. A path can select a value many times, and `INDENT` multiplies.
 pub const JSON_REPLY_BYTES_MAX: usize = 1024 * 1024 * 1024;
 

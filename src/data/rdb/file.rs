@@ -19,7 +19,7 @@
 use std::collections::HashMap;
 use std::io::Read;
 
-use crate::base::limits::{BULK_BYTES_MAX, RDB_PART_BYTES};
+use crate::base::limits::{BULK_BYTES_MAX, JSON_TEXT_BYTES_MAX, RDB_PART_BYTES};
 
 use super::module::{ModuleId, read_module_value};
 use super::packed::decode_listpack;
@@ -28,6 +28,7 @@ use super::source::{CopyBuffer, RdbError, RdbInput};
 use super::strings::Strings;
 use super::types::{self, LayoutItem, RdbDialect, RdbType, ReadMode};
 use super::value::value_reader;
+use super::write::{RdbFormat, write_value};
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
 /// The RDB type of a plain hash.
@@ -52,10 +53,14 @@ pub struct Entry<'f> {
 }
 
 impl Entry<'_> {
-    /// Whether the value is a Bloom filter that should be loaded in chunks, rather than by one `RESTORE`.
-    pub fn is_large_bloom_filter(&self) -> bool {
+    /// Whether the value is a JSON document or Bloom filter that should be loaded by its own commands, rather
+    /// than by one `RESTORE`.
+    pub fn is_large_module_value(&self) -> bool {
         self.content.len() > RDB_PART_BYTES
-            && ModuleId::of_content(self.content) == Some(ModuleId::BLOOM)
+            && matches!(
+                ModuleId::of_content(self.content),
+                Some(ModuleId::JSON_TEXT | ModuleId::BLOOM)
+            )
     }
 }
 
@@ -360,6 +365,12 @@ impl<R: Read> FileReader<R> {
                     if id.is_supported() {
                         return self.read_module(rdb_type, id);
                     }
+                    if [ModuleId::JSON_TEXT, ModuleId::BLOOM]
+                        .map(|known| id.has_name_of(known))
+                        .contains(&true)
+                    {
+                        self.skip_description += &format!(": encoding version {}", id.version());
+                    }
                     self.skip(&rdb_type.layout[1..])?;
                 } else {
                     self.skip_description = rdb_type.name.to_string();
@@ -377,13 +388,12 @@ impl<R: Read> FileReader<R> {
         rdb_type: &'static RdbType,
         id: ModuleId,
     ) -> Result<Item<'_>, RdbError> {
-        // The fields around a Bloom filter's bitmaps do not count towards its limit.
-        let fields_bytes_max = if id == ModuleId::BLOOM {
-            RDB_PART_BYTES
-        } else {
-            0
-        };
-        self.value.reset(BULK_BYTES_MAX + fields_bytes_max);
+        // The fields around the text or the bitmaps do not count towards a type's limit.
+        self.value.reset(match id {
+            ModuleId::JSON_TEXT | ModuleId::JSON_CBOR => JSON_TEXT_BYTES_MAX + RDB_PART_BYTES,
+            ModuleId::BLOOM => BULK_BYTES_MAX + RDB_PART_BYTES,
+            _ => BULK_BYTES_MAX,
+        });
         self.value.bytes.push(rdb_type.number);
         put_length(id.0, &mut self.value.bytes);
         self.source
@@ -396,7 +406,14 @@ impl<R: Read> FileReader<R> {
             (ModuleId::CUSTOM, false) => return Ok(self.entry_item(false)),
             (_, true) => self.skip_description.push_str(": more than 512 MB"),
             (_, false) => match read_module_value(&mut value_reader(&self.value.bytes[1..])) {
-                Ok(_) => return Ok(self.entry_item(false)),
+                Ok(value) => {
+                    // Servers that get the entry may not read CBOR.
+                    if id == ModuleId::JSON_CBOR {
+                        self.value.bytes.clear();
+                        write_value(value.view(), RdbFormat::Redis5, &mut self.value.bytes);
+                    }
+                    return Ok(self.entry_item(false));
+                }
                 Err(reason) => self.skip_description.extend([": ", reason.0]),
             },
         }

@@ -1,8 +1,9 @@
 //! Writes a large value to an RDB file straight from its serialized form, a part at a time.
 //!
 //! RDB needs a hash's field expiries, and what a stream's consumer groups contain, before the serialized form has them.
-//! Such a value is therefore read twice, and these items are kept in memory. A custom value is kept whole. A string is
-//! not compressed, because the compressed length would have to come first.
+//! Such a value is therefore read twice, and these items are kept in memory. A JSON document is also read twice, for the
+//! length of its text. A custom value is kept whole. A string is not compressed, because the compressed length would
+//! have to come first.
 
 use std::collections::HashMap;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use crate::base::error::Fatal;
 use crate::data::value::chunk::EntryHead;
 use crate::data::value::items::{Head, Item, ItemParser, Kind};
+use crate::data::value::json::TextTranscoder;
 use crate::data::value::{BloomOutline, DeserializeError, StreamOutline, ValueBuilder, ValueRef};
 
 use super::bloom::BloomEncoder;
@@ -61,8 +63,9 @@ impl LargeEntry<'_> {
                 target.report_losses(ValueRef::Stream(&outline), on_loss);
                 return self.write_stream(head, &outline, writer);
             }
+            Kind::Json => return self.write_json(writer, target, on_loss),
             Kind::Bloom => return self.write_bloom(writer, target, on_loss),
-            Kind::Json | Kind::Custom => return self.write_whole(writer, target, on_loss),
+            Kind::Custom => return self.write_whole(writer, target, on_loss),
         };
         writer.write_encoded_entry(entry.db.into(), entry.key, entry.expires_at_ms, kind, &[]);
         put_length(head.count as u64, &mut writer.output());
@@ -128,15 +131,17 @@ impl LargeEntry<'_> {
         Ok(())
     }
 
-    fn write_bloom(
-        &mut self,
+    /// Appends what precedes a module value. Returns false, and appends nothing, if `target` lacks the module.
+    fn start_module_entry(
+        &self,
+        id: ModuleId,
         writer: &mut FileWriter,
         target: TargetServer,
         on_loss: &mut dyn FnMut(LostState),
-    ) -> Result<(), Fatal> {
-        if let Some(loss) = target.module_loss(ModuleId::BLOOM) {
+    ) -> bool {
+        if let Some(loss) = target.module_loss(id) {
             on_loss(loss);
-            return Ok(());
+            return false;
         }
         let entry = self.head;
         writer.write_encoded_entry(
@@ -146,6 +151,49 @@ impl LargeEntry<'_> {
             MODULE_TYPE,
             &[],
         );
+        true
+    }
+
+    fn write_json(
+        &mut self,
+        writer: &mut FileWriter,
+        target: TargetServer,
+        on_loss: &mut dyn FnMut(LostState),
+    ) -> Result<(), Fatal> {
+        if !self.start_module_entry(ModuleId::JSON_TEXT, writer, target, on_loss) {
+            return Ok(());
+        }
+        let (mut transcoder, mut text, mut text_len) = (TextTranscoder::default(), Vec::new(), 0);
+        self.read_items(|item| {
+            if let Item::Bytes(bytes) = item {
+                text.clear();
+                transcoder.push(bytes, &mut text)?;
+                text_len += text.len();
+            }
+            Ok(())
+        })?;
+        transcoder.finish().map_err(corrupt_value_error)?;
+        writer.output().write_module_id(ModuleId::JSON_TEXT);
+        writer.output().start_string_field(text_len);
+        let (mut transcoder, mut result) = (TextTranscoder::default(), Ok(()));
+        self.write_items(writer, |item, out| {
+            if let (Item::Bytes(bytes), Ok(())) = (item, &result) {
+                result = transcoder.push(bytes, out);
+            }
+        })?;
+        writer.output().write_module_end();
+        result.map_err(corrupt_value_error)
+    }
+
+    fn write_bloom(
+        &mut self,
+        writer: &mut FileWriter,
+        target: TargetServer,
+        on_loss: &mut dyn FnMut(LostState),
+    ) -> Result<(), Fatal> {
+        if !self.start_module_entry(ModuleId::BLOOM, writer, target, on_loss) {
+            return Ok(());
+        }
         let mut encoder = Err(DeserializeError::TOO_SHORT);
         self.write_items(writer, |item, out| match (item, &mut encoder) {
             (Item::BloomOutline(bytes), _) => {

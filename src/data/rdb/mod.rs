@@ -27,6 +27,7 @@
 mod active_times;
 mod annotate;
 mod bloom;
+mod cbor;
 mod convert;
 mod custom;
 pub mod file;

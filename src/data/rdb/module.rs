@@ -6,7 +6,7 @@ use crate::data::value::{Bloom, DeserializeError, Json, Value, ValueVariant};
 
 use super::bloom::read_bloom;
 use super::custom::read_custom;
-use super::json::read_json_text;
+use super::json::{read_cbor, read_text};
 use super::reader::{Reader, put_length};
 use super::write::RdbOutput;
 
@@ -33,6 +33,7 @@ impl ModuleId {
     pub const BLOOM: ModuleId = ModuleId::new(Bloom::TYPE_NAME, 4);
     /// A JSON document as text.
     pub const JSON_TEXT: ModuleId = ModuleId::new(Json::TYPE_NAME, 3);
+    pub const JSON_CBOR: ModuleId = ModuleId::new(Json::TYPE_NAME, 4);
 
     const fn new(name: &str, version: u64) -> ModuleId {
         let (mut id, mut offset) = (0, 0);
@@ -62,6 +63,10 @@ impl ModuleId {
             .collect()
     }
 
+    pub(super) fn version(self) -> u64 {
+        self.0 % (1 << VERSION_BITS)
+    }
+
     /// Whether both are encodings of one type.
     pub(super) fn has_name_of(self, other: ModuleId) -> bool {
         self.0 >> VERSION_BITS == other.0 >> VERSION_BITS
@@ -71,8 +76,9 @@ impl ModuleId {
     fn decoder(self) -> Option<Decoder> {
         Some(match self {
             ModuleId::CUSTOM => |fields| read_custom(fields).map(ValueVariant::into_value),
-            ModuleId::JSON_TEXT => |fields| read_json_text(fields).map(ValueVariant::into_value),
             ModuleId::BLOOM => |fields| read_bloom(fields).map(ValueVariant::into_value),
+            ModuleId::JSON_TEXT => |fields| read_text(fields).map(ValueVariant::into_value),
+            ModuleId::JSON_CBOR => |fields| read_cbor(fields).map(ValueVariant::into_value),
             _ => return None,
         })
     }

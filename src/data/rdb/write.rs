@@ -9,6 +9,7 @@ use crate::data::value::{
 
 use super::bloom::write_bloom;
 use super::custom::write_custom;
+use super::json::write_json;
 use super::lzf::Compressor;
 use super::module::MODULE_TYPE;
 use super::packed::ListpackWriter;
@@ -186,7 +187,7 @@ pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut Rd
             }
         }
         ValueRef::Stream(stream) => write_stream(stream, format, out),
-        ValueRef::Json(json) => super::json::write_json(json, out),
+        ValueRef::Json(document) => write_json(document, out),
         ValueRef::Bloom(filter) => write_bloom(filter, out),
         ValueRef::Custom(custom) => write_custom(custom, out),
     }

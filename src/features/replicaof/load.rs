@@ -174,7 +174,7 @@ fn add_commands_for_key(
         value.ok_or_else(|| format!("corrupt value of '{}'", entry.key.escape_ascii()))
     };
     let expires_at_ms = entry.expires_at_ms.to_string();
-    if entry.is_continuation || entry.is_large_bloom_filter() {
+    if entry.is_continuation || entry.is_large_module_value() {
         emit_append_commands(entry.key, &value()?, &mut |words| {
             batch.push(encode_mutation_for_version(words, db, || {
                 cluster.version()

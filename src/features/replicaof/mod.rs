@@ -11,10 +11,11 @@
 //! reader.rs    splits the stream into commands
 //! batch.rs     commands that form one Raft log entry
 //! translate.rs converts the source's commands to the log's encoding
+//! document.rs  divides a large JSON document into commands
 //! ```
 //!
 //! The *source* is the server being replicated. A *dropped write* is a write of the source that this cluster could not
-//! apply, such as a module's command.
+//! apply, such as a command of the search module.
 //!
 //! Invariants
 //! - A replication offset is acknowledged to the source once a quorum has everything before it on disk, so `WAIT` at
@@ -29,12 +30,14 @@
 //! `node/` rejects client writes while replication is active.
 
 mod batch;
+mod document;
 mod load;
 mod reader;
 mod session;
 mod stream;
 mod translate;
 
+pub use document::emit_document;
 pub use translate::{emit_append_commands, with_absolute_expiry};
 
 use std::sync::Arc;

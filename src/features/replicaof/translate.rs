@@ -4,20 +4,22 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::base::limits::{ARGS_MAX_VERSION_1, DATABASES};
+use crate::base::limits::{ARGS_MAX_VERSION_1, DATABASES, JSON_PIECE_BYTES};
 use crate::catalog::{Feature, version};
 use crate::command::{Flags, Route, Spec, mutation, table};
 use crate::data::value::{Bloom, Value, ValueRef};
 use crate::net::resp::parse_int;
 
+use super::document::emit_document;
+
 /// The approximate size limit of each command that [`emit_append_commands`] generates.
-const APPEND_COMMAND_BYTES_SOFT: usize = 256 * 1024;
+pub(super) const APPEND_COMMAND_BYTES_SOFT: usize = 256 * 1024;
 
 /// The length to which a command name is truncated in error messages.
 const DISPLAY_NAME_BYTES_MAX: usize = 64;
 
 /// A callback that receives each generated command, as its name followed by its arguments.
-type CommandSink<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
+pub(super) type CommandSink<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
 
 /// Every command by its original name, regardless of `rename-command`.
 static COMMANDS_BY_NAME: LazyLock<HashMap<&'static str, &'static Spec>> = LazyLock::new(|| {
@@ -174,11 +176,11 @@ pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>
     None
 }
 
-/// Calls `each` with the commands that add a value's elements to an existing collection. Those for a Bloom filter
-/// replace it, so its key must not hold another type.
+/// Calls `each` with the commands that add a value's elements to an existing collection. Those for a JSON document
+/// or a Bloom filter replace it, so its key must not hold another type.
 ///
 /// # Errors
-/// `each` fails, or the value is not a list, set, hash, sorted set or Bloom filter.
+/// `each` fails, or the value is a string, a stream or a custom value.
 pub fn emit_append_commands(
     key: &[u8],
     value: &Value,
@@ -222,8 +224,9 @@ pub fn emit_append_commands(
                 each,
             )
         }
+        ValueRef::Json(document) => emit_document(key, document, JSON_PIECE_BYTES, each),
         ValueRef::Bloom(filter) => emit_bloom_chunks(key, filter, each),
-        ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Json(_) | ValueRef::Custom(_) => {
+        ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => {
             Err(format!("the value of '{}' is invalid", key.escape_ascii()))
         }
     }

@@ -7,7 +7,9 @@ use serde_json::json;
 
 use crate::cluster::divergence::await_logged_sweep;
 use crate::groups::{await_reply, expect_exit};
-use crate::kit::{Cluster, bulk, eventually, field, format_reply, free_port, ok, run_to_exit};
+use crate::kit::{
+    Cluster, Connection, Node, bulk, eventually, field, format_reply, free_port, ok, run_to_exit,
+};
 
 use super::{Archive, quiet_point};
 
@@ -288,4 +290,57 @@ fn a_restore_reports_data_that_differs_from_the_logged_digests() {
         "--until latest --allow-partial",
     );
     expect_exit(&exit, 3, &["its replay differs at index"]);
+}
+
+#[test]
+fn documents_and_filters_are_restored_to_a_point_between_their_changes() {
+    let archive = Archive::new();
+    let run = |connection: &mut Connection, lines: &[&str]| {
+        let replies = connection.pipeline(lines).unwrap();
+        assert!(!replies.iter().any(|one| one.is_error("")), "{replies:?}");
+    };
+    // The archive starts later, so it has these keys in its checkpoint only.
+    let mut node = Node::start(&archive.scratch.path().join("node"), &[]);
+    let large = json!({ "n": 0, "rows": vec!["x".repeat(1000); 2500] });
+    let set = format!("JSON.SET large $ {large}");
+    run(
+        &mut node.connect(),
+        &[
+            &set,
+            "JSON.SET small $ [1]",
+            "BF.RESERVE seen 0.01 2000000",
+            "BF.ADD seen a",
+            "SAVE",
+        ],
+    );
+    node.stop();
+
+    let (node, mut connection) = archive.start_node("node", &[]);
+    archive.catch_up(1);
+    run(
+        &mut connection,
+        &[
+            "JSON.NUMINCRBY large $.n 1",
+            "JSON.ARRAPPEND small $ 2.0",
+            "BF.ADD seen b",
+        ],
+    );
+    let time_ms = quiet_point();
+    run(
+        &mut connection,
+        &["JSON.CLEAR large", "JSON.DEL small", "BF.ADD seen c"],
+    );
+    node.stop();
+
+    let changes = archive.log("--match small --command JSON.ARRAPPEND");
+    assert_eq!(changes[0]["arguments"], json!(["small", "$", "2.0"]));
+    let mut restored = archive.restore(&format!("--until {time_ms}"), 3);
+    for (line, reply) in [
+        ("JSON.GET large $.n", "[1]"),
+        ("JSON.ARRLEN large .rows", ":2500"),
+        ("JSON.GET small", "[1,2.0]"),
+        ("BF.MEXISTS seen a b c", "[:1 :1 :0]"),
+    ] {
+        assert_eq!(format_reply(&restored.connection.run(line)), reply);
+    }
 }

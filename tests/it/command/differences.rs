@@ -56,7 +56,6 @@ fn unsupported_commands_reply_not_supported() {
         "CLUSTER ADDSLOTS 1",
         "CLUSTER SETSLOT 1 STABLE",
         "MIGRATE",
-        "JSON.SET k $ 1",
         "FT.SEARCH index word",
         "VCARD k",
         "ARGET k 0",

@@ -23,6 +23,13 @@ pub struct JsonError {
     column: usize,
 }
 
+impl JsonError {
+    /// The message without its position.
+    pub fn reason(&self) -> &'static str {
+        self.reason
+    }
+}
+
 impl fmt::Display for JsonError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let JsonError {

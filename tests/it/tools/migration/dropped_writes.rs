@@ -66,7 +66,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     source.send_commands(&["RPUSH marker x"]);
     replicate_marker_key(&mut source, &mut quorate_client, "b");
     source.send_commands(&[
-        "JSON.SET k $ 1",
+        "TS.ADD k 1 1",
         "SELECT 14",
         "SET k v",
         "SELECT 20",
@@ -79,7 +79,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         let info = quorate_client.run("INFO replication").text();
         for text in [
             "count=1,reason='rpush' failed with WRONGTYPE",
-            "count=1,reason=unsupported command 'json.set'",
+            "count=1,reason=unsupported command 'ts.add'",
             "count=1,reason=database 14 is eventual",
             "count=2,reason=database 20 does not exist",
         ] {

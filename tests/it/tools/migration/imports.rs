@@ -11,11 +11,11 @@ use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 const FUNCTION_LIBRARY: &str =
     "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
-fn address(port: u16) -> String {
+pub(super) fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn encode_aof(lines: &[&str]) -> Vec<u8> {
+pub(super) fn encode_aof(lines: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for line in lines {
         encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes);
@@ -24,14 +24,14 @@ fn encode_aof(lines: &[&str]) -> Vec<u8> {
 }
 
 /// A server, and a folder for the files that are imported into it.
-struct ImportTarget {
-    server: Server,
-    client: TestClient,
+pub(super) struct ImportTarget {
+    pub server: Server,
+    pub client: TestClient,
     temp_dir: tempfile::TempDir,
 }
 
 impl ImportTarget {
-    fn start(args: &[&str]) -> ImportTarget {
+    pub fn start(args: &[&str]) -> ImportTarget {
         let server = Server::with_cores(3, args);
         ImportTarget {
             client: server.client(),
@@ -40,22 +40,22 @@ impl ImportTarget {
         }
     }
 
-    fn write(&self, name: &str, bytes: &[u8]) -> PathBuf {
+    pub fn write(&self, name: &str, bytes: &[u8]) -> PathBuf {
         let path = self.temp_dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         path
     }
 
-    fn import_path(&self, path: &Path, options: &[&str]) -> ToolOutput {
+    pub fn import_path(&self, path: &Path, options: &[&str]) -> ToolOutput {
         let to = address(self.server.port());
         run_quorate(&[&["import", path_str(path), "--to", &to], options].concat())
     }
 
-    fn import(&self, bytes: &[u8], options: &[&str]) -> ToolOutput {
+    pub fn import(&self, bytes: &[u8], options: &[&str]) -> ToolOutput {
         self.import_path(&self.write("input", bytes), options)
     }
 
-    fn export(&self, format: &str) -> Vec<u8> {
+    pub fn export(&self, format: &str) -> Vec<u8> {
         let (from, path) = (
             address(self.server.port()),
             self.temp_dir.path().join("output"),
@@ -219,13 +219,13 @@ fn data_that_cannot_be_imported_is_reported_with_exit_status_3() {
     let mut target = ImportTarget::start(&[]);
     let log = encode_aof(&[
         "SET kept 1",
-        "JSON.SET über $ 1",
+        "TS.ADD über 1 1",
         "LPUSH kept 1",
         "SELECT 16",
         "SET high 1",
     ]);
     let output = target.import(&log, &[]).expect_incomplete();
-    for part in ["'JSON.SET'", "'über'", "WRONGTYPE", "database 16: 'high'"] {
+    for part in ["'TS.ADD'", "'über'", "WRONGTYPE", "database 16: 'high'"] {
         assert!(output.contains(part), "{part} in {output}");
     }
     target.client.expect(&[("KEYS *", "[kept]")]);

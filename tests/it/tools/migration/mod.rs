@@ -7,6 +7,7 @@ mod comparisons;
 mod corrupt_files;
 mod cutover;
 mod data;
+mod documents;
 mod dropped_writes;
 mod files;
 mod groups;
