@@ -253,6 +253,11 @@ unsafe impl NonStringValue for Stream {
 }
 
 // SAFETY: as above.
+unsafe impl NonStringValue for Json {
+    const TYPE: NonStringType = NonStringType::Json;
+}
+
+// SAFETY: as above.
 unsafe impl NonStringValue for Bloom {
     const TYPE: NonStringType = NonStringType::Bloom;
 }

@@ -39,9 +39,7 @@ use super::field::put_count;
 use super::packed::{Block, CollectionPtr, View, ViewMut};
 use super::parts::Sequence;
 use super::type_tag::TYPE_JSON;
-use super::{
-    Indivisible, NonStringType, NonStringValue, Relocator, Value, ValueSnapshot, ValueVariant,
-};
+use super::{Indivisible, Relocator, Value, ValueSnapshot, ValueVariant};
 
 use container::Container;
 pub(super) use decoder::JsonBuilder;
@@ -212,9 +210,4 @@ impl ValueVariant for Json {
             original.write_content(range, out);
         })
     }
-}
-
-// SAFETY: no other implementor of `NonStringValue` uses `NonStringType::Json`.
-unsafe impl NonStringValue for Json {
-    const TYPE: NonStringType = NonStringType::Json;
 }

@@ -1,6 +1,6 @@
 //! Stream blocks: consecutive entries packed into one allocation.
 //!
-//! Each entry is a record of varints and length-prefixed strings (`packed.rs`):
+//! Each entry is a record of varints and length-prefixed strings (`../varint.rs`):
 //!
 //! | component | meaning |
 //! |---|---|
