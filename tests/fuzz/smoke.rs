@@ -4,6 +4,7 @@
 mod collections;
 mod decode;
 mod handshake;
+mod json;
 mod rdb;
 
 use std::path::Path;
@@ -61,6 +62,11 @@ fn the_rdb_reader_survives_mutated_input() {
     let seeds = seed_inputs("rdb");
     assert!(seeds.len() >= 4);
     run_target(&seeds, ROUNDS / 2, rdb::check);
+}
+
+#[test]
+fn the_json_parsers_survive_mutated_input() {
+    run_target(&seed_inputs("json"), ROUNDS / 6, json::check);
 }
 
 #[test]
