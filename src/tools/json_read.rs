@@ -309,10 +309,11 @@ fn parse_value(kind: &str, line: &Json) -> Option<Value> {
             set.into_value()
         }
         "stream" => parse_stream(json, line.get("stream"), limits)?.into_value(),
-        Document::TYPE_NAME => Document::parse(json.as_str()?.as_bytes())
+        // An application's type may have either name too.
+        Document::TYPE_NAME if json.is_string() => Document::parse(json.as_str()?.as_bytes())
             .ok()?
             .into_value(),
-        Bloom::TYPE_NAME => parse_bloom(json)?.into_value(),
+        Bloom::TYPE_NAME if json.get("layers").is_some() => parse_bloom(json)?.into_value(),
         _ => {
             let version = u32::try_from(json["version"].as_u64()?).ok()?;
             Custom::read(kind.as_bytes(), version, &parse_bytes(&json["content"])?)

@@ -128,17 +128,7 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     }
 }
 
-const BUILTIN_TYPES: [&str; 9] = [
-    "none",
-    "string",
-    "list",
-    "set",
-    "zset",
-    "hash",
-    "stream",
-    "rejson-rl",
-    "mbbloom--",
-];
+const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
 /// The descriptor under which the server knows the type `T`: its name, format version and deserializer.
 fn type_descriptor<T: State>() -> &'static CustomType {

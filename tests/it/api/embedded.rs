@@ -81,7 +81,8 @@ impl From<u64> for Drifting {
 }
 
 impl State for Drifting {
-    const NAME: &'static str = "drifting";
+    // A name that became a built-in type's after the first release stays available.
+    const NAME: &'static str = "ReJSON-RL";
 
     fn memory(&self) -> usize {
         size_of::<Self>()
