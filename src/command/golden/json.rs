@@ -1,7 +1,11 @@
 //! Random JSON commands, and the limits that need values too large for a golden script.
 
 use crate::base::limits::JSON_DEPTH_MAX;
+use crate::catalog::version;
 use crate::command::Rng;
+use crate::command::families::keys::dump_payload_as;
+use crate::data::rdb::RdbFormat;
+use crate::data::value::{Json, ValueRef};
 
 use super::grammar::{JSON_TEMPLATES, generate, with_args};
 use super::replica::Replica;
@@ -99,4 +103,18 @@ fn a_value_for_many_places_is_refused_before_it_is_copied() {
         let reply = run(&mut fixture, &[name, "a", &repeated]);
         assert!(reply.starts_with("-ERR the path takes too many steps"));
     }
+}
+
+#[test]
+fn restore_takes_a_document_from_cluster_version_4_on() {
+    let document = Json::parse(b"[1]").unwrap();
+    let payload = dump_payload_as(ValueRef::Json(&document), RdbFormat::Redis72);
+    let replies = [version::THIRD, version::FOURTH].map(|version| {
+        let mut fixture = Fixture::at_version(version);
+        render::reply(&with_args(
+            &[&b"RESTORE"[..], b"a", b"0", &payload],
+            |args| fixture.run(args),
+        ))
+    });
+    assert_eq!(replies, ["-ERR Bad data format", "+OK"]);
 }

@@ -117,7 +117,7 @@ fn read_edit<'b>(
             let is_valid = packed::check_items(items, count, is_object, depth - 1)
                 && (!is_object || count == 0 || removed.end == len);
             let bytes = items.into();
-            is_valid.then(|| Edit::Splice(removed, Items { bytes, count }))
+            is_valid.then_some(Edit::Splice(removed, Items { bytes, count }))
         }
         _ => None,
     }

@@ -41,7 +41,10 @@ impl Precision {
         let (is_object, count) = match node.content() {
             Content::Array(count) => (false, count),
             Content::Object(count) => (true, count),
-            _ => return Some(out.append(&mut node.to_packed())),
+            _ => {
+                out.append(&mut node.to_packed());
+                return Some(());
+            }
         };
         let contents = || node.children().map(|(_, child)| child.content());
         let has_floats = !is_object

@@ -402,3 +402,53 @@ fn a_long_slice_runs_backwards() {
     let expected = numbers[5..2999].iter().rev().step_by(7);
     assert_eq!(text, String::from_iter(expected.cloned()).as_bytes());
 }
+
+/// Checkpoints hold these bytes, and log entries succeed or fail by these counts.
+#[test]
+fn the_encoding_and_the_steps_of_paths_never_change() {
+    let json = Json::parse(br#"{"a":[null,false,true,111,300,-2,-1.25,1e100],"b":"xy"}"#).unwrap();
+    let mut serialized = Vec::new();
+    json.serialize(&mut serialized);
+    let expected = b"\x08\x22\0\0\0\x08\x1F\x02\x01a\x07\x15\x08\0\x01\x02\x7F\x04\xAC\x02\x05\x01\
+        \x0B\xF9\x01\x03\x7D\xC3\x94\x25\xAD\x49\xB2\x54\x01b\x82xy";
+    assert_eq!(
+        serialized.escape_ascii().to_string(),
+        expected.escape_ascii().to_string()
+    );
+    let paths = [
+        "$.a[-1]",
+        "$..*",
+        "$.a[::-2]",
+        "$.a[?@>0&&@!=$.a]",
+        "$[?@=~'^x.+']",
+    ];
+    let steps = paths.map(|path| {
+        let path = Path::parse(path.as_bytes()).unwrap();
+        evaluate(&path, json.root()).unwrap().1
+    });
+    assert_eq!(steps, [14, 93, 48, 81, 275]);
+    // The library counts a pattern's size by its own types, whose layout is the compiler's choice.
+    let fits = |count: usize| {
+        let path = format!("$[?@=~'a{{{count}}}']");
+        evaluate(&Path::parse(path.as_bytes()).unwrap(), json.root()).is_ok()
+    };
+    assert!(fits(4092) && !fits(4093));
+}
+
+#[test]
+fn defragmentation_moves_each_page_once_and_spares_a_copy() {
+    let model = Model::random(&mut TestRng(3), 40_000, 2);
+    let mut json = Json::from_packed(&model.packed());
+    let defrag = |json: &mut Json| {
+        let (mut relocator, mut cursor) = (Relocator::new(&|_| true), Some(0));
+        while let Some(next) = cursor {
+            cursor = json.defrag(next, &mut relocator);
+        }
+        relocator.moved_bytes
+    };
+    let (heap_bytes, moved_bytes) = (json.heap_bytes(), defrag(&mut json));
+    assert!((json.packed_len() / 2..=heap_bytes).contains(&moved_bytes));
+    assert!(json.heap_bytes() == heap_bytes && text_of(&json) == model.text());
+    let _copy = json.clone();
+    assert!(defrag(&mut json) < 1000);
+}
