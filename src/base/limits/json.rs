@@ -38,6 +38,10 @@ pub const JSON_MATCHES_MAX: usize = 4_000_000;
 pub const JSON_STEPS_BASE: u64 = 10_000_000;
 pub const JSON_STEPS_PER_BYTE: u64 = 4;
 
+/// Replaces [`JSON_STEPS_BASE`] in `JSON.MGET` and `JSON.MSET`, whose keys would multiply it. They cannot share one
+/// budget, because each shard sees only its own keys.
+pub const JSON_STEPS_BASE_PER_KEY: u64 = 100_000;
+
 /// The largest compiled regular expression in a filter.
 pub const JSON_REGEX_BYTES_MAX: usize = 128 * 1024;
 

@@ -118,3 +118,38 @@ fn restore_takes_a_document_from_cluster_version_4_on() {
     });
     assert_eq!(replies, ["-ERR Bad data format", "+OK"]);
 }
+
+#[test]
+fn small_requests_cannot_ask_for_huge_replies_or_growth() {
+    let mut fixture = Fixture::new();
+    let string = format!("\"{}\"", "x".repeat(1_000_000));
+    let nested = "[".repeat(100) + &string + &"]".repeat(100);
+    run(&mut fixture, &["JSON.SET", "a", "$", &nested]);
+    let reply = run(&mut fixture, &["JSON.ARRPOP", "a", "$..*"]);
+    assert!(reply.starts_with("-ERR the path takes too many steps"));
+    assert!(fixture.changes.is_empty());
+    let repeated = format!("$[{}]", ["0"; 15].join(","));
+    let reply = run(&mut fixture, &["JSON.MGET", "a", &repeated]);
+    assert!(reply.starts_with("[-ERR the path takes too many steps"));
+    let (zeros, mut request) = (format!("[{}]", ["0"; 200].join(",")), vec!["JSON.MSET"]);
+    for key in ["a", "b", "c"] {
+        run(&mut fixture, &["JSON.SET", key, "$", &zeros]);
+        request.extend([key, "$[*]", &string]);
+    }
+    let reply = run(&mut fixture, &request);
+    assert_eq!(reply, "-ERR the command would add more than 512 MB");
+}
+
+#[test]
+fn a_long_name_is_not_propagated_with_each_value_below_it() {
+    let mut fixture = Fixture::new();
+    let document = format!(
+        r#"{{"{}":[{}]}}"#,
+        "n".repeat(20_000),
+        ["1"; 1000].join(",")
+    );
+    run(&mut fixture, &["JSON.SET", "a", "$", &document]);
+    run(&mut fixture, &["JSON.SET", "a", "$.*[*]", "200"]);
+    let commands = fixture.propagated.mutation_commands_at(0);
+    assert!(commands.map(|(_, bytes)| bytes.len()).sum::<usize>() < 2 * document.len());
+}

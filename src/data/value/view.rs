@@ -198,7 +198,8 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.clone().into_value(),
             ValueRef::SortedSet(set) => set.clone().into_value(),
             ValueRef::Stream(stream) => stream.clone().into_value(),
-            ValueRef::Json(json) => json.clone().into_value(),
+            // A clone would share its pages, so writes to it would take memory that was already counted.
+            ValueRef::Json(json) => Json::from_packed(&json.root().to_packed()).into_value(),
             ValueRef::Bloom(filter) => filter.clone().into_value(),
             ValueRef::Custom(custom) => custom.clone().into_value(),
         }

@@ -93,6 +93,9 @@ fn the_steps_of_a_path_count_against_the_work_limit_of_a_script() {
     let mut run = |path| format_reply(&client.call(&["EVAL", script, "1", "k", path]));
     assert_eq!(run("$.missing"), ":1");
     assert!(run("$..missing").contains("script-max-work"));
+    client.run(&format!("JSON.SET k $ \"{}\"", "x".repeat(1_000_000)));
+    let script = "for i = 1, 200 do redis.call('JSON.STRAPPEND', KEYS[1], '\"x\"') end";
+    assert!(format_reply(&client.call(&["EVAL", script, "1", "k"])).contains("script-max-work"));
 }
 
 #[test]

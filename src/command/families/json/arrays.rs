@@ -1,12 +1,13 @@
 //! The commands that change arrays: `JSON.ARRAPPEND`, `ARRINSERT`, `ARRPOP` and `ARRTRIM`.
 
+use crate::base::limits::JSON_REPLY_BYTES_MAX;
 use crate::command::context::Context;
 use crate::command::families::argument::parse_integer;
 use crate::command::spec::Outcome;
-use crate::data::value::json::{Content, Edit, Items, Node, Path};
+use crate::data::value::json::{Budget, Content, Edit, Items, Layout, Node, Path, Printer};
 use crate::net::resp::{Args, Error, Reply};
 
-use super::document::parse_value;
+use super::document::{REPLY_TOO_LARGE, parse_value};
 use super::plan::{Update, reply_to_update, update_each};
 
 const NO_ARRAY: Error = Error::from_static("ERR Path does not exist or not an array");
@@ -22,10 +23,10 @@ pub(super) fn clamp_index(index: i64, len: usize) -> usize {
 fn update_arrays<'e>(
     context: &mut Context<'_>,
     (key, path): (&[u8], &Path<'_>),
-    decide: impl Fn(Node<'_>, usize) -> Result<Update<'e, Reply<'static>>, Error>,
+    mut decide: impl FnMut(Node<'_>, usize, &mut Budget) -> Result<Update<'e, Reply<'static>>, Error>,
 ) -> Outcome<'static> {
-    let results = update_each(context, key, path, |node| match node.content() {
-        Content::Array(len) => decide(node, len).map(Some),
+    let results = update_each(context, key, path, |node, budget| match node.content() {
+        Content::Array(len) => decide(node, len, budget).map(Some),
         _ => Ok(None),
     })?;
     reply_to_update(path, results, NO_ARRAY)
@@ -43,7 +44,7 @@ fn insert(
         depth = depth.max(value.depth());
         values.push_element(value.bytes());
     }
-    update_arrays(context, (args.get(1), &path), |_, len| {
+    update_arrays(context, (args.get(1), &path), |_, len, _| {
         let position = position(len).ok_or(Error::from_static("ERR index out of bounds"))?;
         let edit = Edit::Splice(position..position, values.borrowed());
         Ok(Update {
@@ -74,13 +75,19 @@ pub(super) fn arrpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     }
     let path = args.try_get(2).map_or(Ok(Path::LEGACY_ROOT), Path::parse)?;
     let index = args.try_get(3).map_or(Ok(-1), parse_integer)?;
-    update_arrays(context, (args.get(1), &path), |array, len| {
+    let mut reply_bytes = 0;
+    update_arrays(context, (args.get(1), &path), |array, len, budget| {
         let position = clamp_index(index, len);
         let Some(element) = array.child(position) else {
             return Ok(Update::with_edits([None, None], Reply::Null));
         };
+        budget.charge_reply(element.packed_len())?;
         let mut text = Vec::new();
-        element.write_text(&mut text);
+        let printed = Printer::new(Layout::default(), &mut text).value(element);
+        reply_bytes += text.len();
+        if printed.is_none() || reply_bytes > JSON_REPLY_BYTES_MAX {
+            return Err(REPLY_TOO_LARGE);
+        }
         let edit = Edit::remove(position..position + 1);
         Ok(Update::new(edit, Reply::bulk_owned(text)))
     })
@@ -90,7 +97,7 @@ pub(super) fn arrpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
 pub(super) fn arrtrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let path = Path::parse(args.get(2))?;
     let (start, stop) = (parse_integer(args.get(3))?, parse_integer(args.get(4))?);
-    update_arrays(context, (args.get(1), &path), |_, len| {
+    update_arrays(context, (args.get(1), &path), |_, len, _| {
         let (first, last) = (clamp_index(start, len), clamp_index(stop, len));
         let kept = match len == 0 || start >= len as i64 || first > last {
             true => 0..0,

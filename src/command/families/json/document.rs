@@ -56,6 +56,8 @@ pub(super) enum Lookup {
     Read,
     /// Counts no hit or miss.
     BeforeWrite,
+    /// A read by `JSON.MGET`.
+    OneOfSeveral,
 }
 
 /// Runs `work` on the document at `key`, and charges its steps to a calling script. `None` if the key is missing.
@@ -67,13 +69,16 @@ pub(super) fn with_document<T>(
     work: impl FnOnce(&Json, &mut Budget) -> Result<T, Error>,
 ) -> Result<Option<T>, Error> {
     let found = match lookup {
-        Lookup::Read => context.read::<Json>(key),
+        Lookup::Read | Lookup::OneOfSeveral => context.read::<Json>(key),
         Lookup::BeforeWrite => context.peek::<Json>(key),
     };
     let Some(json) = found.map_err(|_| NOT_A_DOCUMENT)? else {
         return Ok(None);
     };
-    let mut budget = Budget::for_document(json.packed_len());
+    let mut budget = match lookup {
+        Lookup::OneOfSeveral => Budget::for_one_of_several(json.packed_len()),
+        Lookup::Read | Lookup::BeforeWrite => Budget::for_document(json.packed_len()),
+    };
     let result = work(json, &mut budget);
     charge_script(context, budget.steps());
     result.map(Some)

@@ -4,14 +4,15 @@ use crate::base::limits::{JSON_DEPTH_MAX, JSON_DOCUMENT_BYTES_MAX, JSON_UNCHECKE
 use crate::command::context::Context;
 use crate::command::families::memory_limit::MemoryLimit;
 use crate::data::value::Json;
-use crate::data::value::json::{Edit, Located, Node, Path};
+use crate::data::value::json::{Budget, Edit, Located, Node, Path};
 use crate::net::resp::{Error, Reply};
 
-use super::document::{Lookup, NO_SUCH_KEY, with_document};
+use super::document::{Lookup, NO_SUCH_KEY, charge_script, with_document};
 use super::propagation;
 
 const TOO_DEEP: Error = Error::from_static("ERR recursion limit exceeded");
 const TOO_LARGE: Error = Error::from_static("ERR the document would exceed 512 MB");
+const TOO_MUCH_GROWTH: Error = Error::from_static("ERR the command would add more than 512 MB");
 const BEYOND_MAXMEMORY: Error =
     Error::from_static("OOM the document would be larger than 'maxmemory'");
 
@@ -20,12 +21,17 @@ const _: () = assert!(JSON_DOCUMENT_BYTES_MAX == 512 << 20);
 /// The most by which an edit lengthens the header of one array or object.
 const HEADER_GROWTH_BYTES: usize = 8;
 
+/// What a script is charged for the values that it stores.
+const WRITTEN_BYTES_PER_STEP: usize = 16;
+
 /// Edits in the order in which they apply. An edit must not move the values that later ones address.
 pub(super) struct Plan<'e> {
     edits: Vec<(Vec<u32>, Edit<'e>)>,
     packed_len: usize,
     /// An upper bound of the bytes that the edits add.
     growth: usize,
+    /// The same for the command's earlier plans.
+    earlier_growth: usize,
     memory_limit: MemoryLimit<'e>,
 }
 
@@ -35,8 +41,22 @@ impl<'e> Plan<'e> {
             edits: Vec::new(),
             packed_len: json.packed_len(),
             growth: 0,
+            earlier_growth: 0,
             memory_limit,
         }
+    }
+
+    /// The plan for another part of a command, whose earlier parts add `earlier_growth` bytes.
+    pub fn after(self, earlier_growth: usize) -> Plan<'e> {
+        Plan {
+            earlier_growth,
+            ..self
+        }
+    }
+
+    /// The bytes that this plan and the earlier ones add.
+    pub fn total_growth(&self) -> usize {
+        self.earlier_growth + self.growth
     }
 
     pub fn len(&self) -> usize {
@@ -64,15 +84,17 @@ impl<'e> Plan<'e> {
 
     #[inline]
     fn check_size(&self) -> Result<(), Error> {
-        match self.packed_len + self.growth {
-            bytes if bytes > JSON_DOCUMENT_BYTES_MAX => Err(TOO_LARGE),
-            bytes
-                if self.growth > JSON_UNCHECKED_GROWTH_BYTES
-                    && bytes > self.memory_limit.bytes() =>
-            {
-                Err(BEYOND_MAXMEMORY)
-            }
-            _ => Ok(()),
+        let growth = self.total_growth();
+        if self.packed_len + self.growth > JSON_DOCUMENT_BYTES_MAX {
+            Err(TOO_LARGE)
+        } else if growth > JSON_DOCUMENT_BYTES_MAX {
+            Err(TOO_MUCH_GROWTH)
+        } else if growth > JSON_UNCHECKED_GROWTH_BYTES
+            && self.packed_len + growth > self.memory_limit.bytes()
+        {
+            Err(BEYOND_MAXMEMORY)
+        } else {
+            Ok(())
         }
     }
 
@@ -86,8 +108,9 @@ impl<'e> Plan<'e> {
         (depth <= JSON_DEPTH_MAX).then_some(()).ok_or(TOO_DEEP)
     }
 
-    pub fn apply_to(&self, json: &mut Json) {
-        for (location, edit) in &self.edits {
+    /// Applies the edits from the `first` on.
+    pub fn apply_to(&self, json: &mut Json, first: usize) {
+        for (location, edit) in &self.edits[first..] {
             json.apply(location, edit);
         }
     }
@@ -98,10 +121,15 @@ impl<'e> Plan<'e> {
         if self.edits.is_empty() {
             return Ok(());
         }
+        let written = self.edits.iter().map(|(_, edit)| edit.added_bytes().len());
+        charge_script(
+            context,
+            (written.sum::<usize>() / WRITTEN_BYTES_PER_STEP) as u64,
+        );
         let propagates = context.sink.propagates();
         let mut json = context.change::<Json>(key)?.ok_or(NO_SUCH_KEY)?;
         if !propagates {
-            self.apply_to(&mut json);
+            self.apply_to(&mut json, 0);
             return Ok(());
         }
         let commands = propagation::apply_and_describe(&mut json, key, &self.edits);
@@ -157,7 +185,7 @@ pub(super) fn update_each<'e, R: Clone>(
     context: &mut Context<'_>,
     key: &[u8],
     path: &Path<'_>,
-    decide: impl Fn(Node<'_>) -> Result<Option<Update<'e, R>>, Error>,
+    mut decide: impl FnMut(Node<'_>, &mut Budget) -> Result<Option<Update<'e, R>>, Error>,
 ) -> Result<Vec<Option<R>>, Error> {
     let limit = MemoryLimit::of(context);
     let planned = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
@@ -165,14 +193,14 @@ pub(super) fn update_each<'e, R: Clone>(
         targets.sort_unstable_by(|(_, one), (_, other)| other.location.cmp(&one.location));
         let (mut plan, mut results) = (Plan::new(json, limit), vec![None; targets.len()]);
         for same in targets.chunk_by(|(_, one), (_, next)| one.location == next.location) {
-            let Some(update) = decide(same[0].1.node)? else {
+            let Some(update) = decide(same[0].1.node, budget)? else {
                 continue;
             };
             for edit in update.edits.into_iter().flatten() {
                 plan.push(same[0].1.clone(), edit, update.depth)?;
             }
             for (index, target) in &same[1..] {
-                budget.charge(target.node.packed_len() / 16)?;
+                budget.charge_reply(target.node.packed_len())?;
                 results[*index] = Some(update.result.clone());
             }
             results[same[0].0] = Some(update.result);

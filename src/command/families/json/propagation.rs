@@ -9,108 +9,101 @@ use crate::data::value::json::{Content, Edit, Items, Node};
 
 type Command = Vec<Vec<u8>>;
 
-/// The typical size of a command for one edit.
-const COMMAND_BYTES: usize = 64;
+/// The bytes of a command besides its key, its path and its values.
+const COMMAND_OVERHEAD_BYTES: usize = 48;
 
 pub(super) fn set_whole(key: &[u8], json: &Json) -> Command {
     vec!["JSON.SET".into(), key.into(), "$".into(), text(json.root())]
 }
 
-/// Applies the edits, and returns commands with the same effect.
+/// Receives a command's name, its path and its other arguments. Returns `None` if the commands have become too long.
+type Push<'p> = dyn FnMut(&str, Vec<u8>, Vec<Vec<u8>>) -> Option<()> + 'p;
+
+/// Applies the edits, and returns commands with the same effect. If all but their values would be longer than the
+/// document, that is sent instead.
 pub(super) fn apply_and_describe(
     json: &mut Json,
     key: &[u8],
     edits: &[(Vec<u32>, Edit<'_>)],
 ) -> Vec<Command> {
-    let is_shorter = (edits.len() - 1) * COMMAND_BYTES < json.packed_len();
-    let mut commands = is_shorter.then(Vec::new);
+    let (mut commands, mut room, mut is_complete) = (Vec::new(), json.packed_len(), true);
+    let push: &mut Push<'_> = &mut |name, path, rest| {
+        room = room.checked_sub(COMMAND_OVERHEAD_BYTES + key.len() + path.len())?;
+        commands.push(Command::from_iter(
+            [name.into(), key.into(), path].into_iter().chain(rest),
+        ));
+        Some(())
+    };
     for (location, edit) in edits {
-        commands = commands.and_then(|mut commands| {
-            describe(json.root(), key, (location, edit), &mut commands).map(|()| commands)
-        });
+        is_complete = is_complete && describe(json.root(), location, edit, push).is_some();
         json.apply(location, edit);
     }
-    commands.unwrap_or_else(|| vec![set_whole(key, json)])
+    match is_complete {
+        true => commands,
+        false => vec![set_whole(key, json)],
+    }
 }
 
-/// `None` if a path would be too long, or need escapes, which Redis reads differently.
-fn describe(
-    root: Node<'_>,
-    key: &[u8],
-    (location, edit): (&[u32], &Edit<'_>),
-    commands: &mut Vec<Command>,
-) -> Option<()> {
+/// Also returns `None` if a path would be too long, or need escapes, which Redis reads differently.
+fn describe(root: Node<'_>, location: &[u32], edit: &Edit<'_>, push: &mut Push<'_>) -> Option<()> {
     let (mut node, mut path) = (root, b"$".to_vec());
     for position in location {
         path = child_path(&path, node, *position as usize)?;
         node = node.child(*position as usize)?;
     }
-    let mut push = |name: &str, path: Vec<u8>, rest: Vec<Vec<u8>>| {
-        commands.push(
-            [name.into(), key.into(), path]
-                .into_iter()
-                .chain(rest)
-                .collect(),
-        );
-    };
     match edit {
         Edit::Replace(value) => push("JSON.SET", path, vec![text(Node::from_packed(value))]),
         Edit::Splice(removed, added) => {
-            describe_removal(node, &path, removed.clone(), &mut push)?;
-            describe_insertion(node, &path, (removed.start, added), &mut push)?;
+            describe_removal(node, &path, removed.clone(), push)?;
+            describe_insertion(node, &path, (removed.start, added), push)
         }
     }
-    Some(())
 }
 
 fn describe_removal(
     container: Node<'_>,
     path: &[u8],
     removed: Range<usize>,
-    push: &mut impl FnMut(&str, Vec<u8>, Vec<Vec<u8>>),
+    push: &mut Push<'_>,
 ) -> Option<()> {
     let mut trim = |kept: [usize; 2]| push("JSON.ARRTRIM", path.into(), kept.map(number).into());
     match (container.content(), removed.start, removed.end) {
-        _ if removed.is_empty() => {}
+        _ if removed.is_empty() => Some(()),
         (Content::Array(len) | Content::Object(len), 0, end) if end == len => {
-            push("JSON.CLEAR", path.into(), Vec::new());
+            push("JSON.CLEAR", path.into(), Vec::new())
         }
         (Content::Array(len), 0, end @ 2..) => trim([end, len - 1]),
         (Content::Array(len), start, end) if end == len && removed.len() > 1 => {
             trim([0, start - 1])
         }
-        _ => {
-            for position in removed.rev() {
-                push(
-                    "JSON.DEL",
-                    child_path(path, container, position)?,
-                    Vec::new(),
-                );
-            }
-        }
+        _ => removed.rev().try_for_each(|position| {
+            push(
+                "JSON.DEL",
+                child_path(path, container, position)?,
+                Vec::new(),
+            )
+        }),
     }
-    Some(())
 }
 
 fn describe_insertion(
     container: Node<'_>,
     path: &[u8],
     (position, added): (usize, &Items<'_>),
-    push: &mut impl FnMut(&str, Vec<u8>, Vec<Vec<u8>>),
+    push: &mut Push<'_>,
 ) -> Option<()> {
-    if let Content::Object(_) = container.content() {
-        for (name, value) in added.iter(true) {
-            let value = text(Node::from_packed(value));
-            push("JSON.SET", member_path(path, name)?, vec![value]);
+    let text = |value| text(Node::from_packed(value));
+    match container.content() {
+        _ if added.count == 0 => Some(()),
+        Content::Object(_) => added.iter(true).try_for_each(|(name, value)| {
+            push("JSON.SET", member_path(path, name)?, vec![text(value)])
+        }),
+        _ => {
+            let values = added.iter(false).map(|(_, value)| text(value));
+            let rest = [number(position)].into_iter().chain(values);
+            push("JSON.ARRINSERT", path.into(), rest.collect())
         }
-    } else if added.count > 0 {
-        let values = added
-            .iter(false)
-            .map(|(_, value)| text(Node::from_packed(value)));
-        let rest = [number(position)].into_iter().chain(values);
-        push("JSON.ARRINSERT", path.into(), rest.collect());
     }
-    Some(())
 }
 
 fn child_path(path: &[u8], container: Node<'_>, position: usize) -> Option<Vec<u8>> {

@@ -12,9 +12,6 @@ use super::document::{
     Lookup, NO_SUCH_PATH, NOT_A_DOCUMENT, REPLY_TOO_LARGE, optional_path, with_document,
 };
 
-/// The packed bytes that count as one step when they are printed.
-const PRINTED_BYTES_PER_STEP: usize = 16;
-
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [NOESCAPE] [path ..]`
 pub(super) fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (mut layout, mut paths, mut index) = (Layout::default(), Vec::new(), 2);
@@ -63,7 +60,7 @@ fn select<'d>(
         nodes.truncate(1);
     }
     let bytes = nodes.iter().map(|node| node.packed_len()).sum::<usize>();
-    budget.charge(bytes / PRINTED_BYTES_PER_STEP)?;
+    budget.charge_reply(bytes)?;
     Ok((nodes, bytes))
 }
 
@@ -122,7 +119,7 @@ fn print_several(
 pub(super) fn mget<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let path = Path::parse(args.get(args.len() - 1))?;
     let replies = args.iter_from(1).take(args.len() - 2).map(|key| {
-        let text = with_document(context, key, Lookup::Read, |json, budget| {
+        let text = with_document(context, key, Lookup::OneOfSeveral, |json, budget| {
             print_one(json, budget, &path, Layout::default())
         });
         match text {

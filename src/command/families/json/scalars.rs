@@ -39,7 +39,7 @@ fn calculate(
     let Content::Number(operand) = parse_operand(args.get(3))?.root().content() else {
         return Err(Error::from_static("bad input number"));
     };
-    let results = update_each(context, args.get(1), &path, |node| {
+    let results = update_each(context, args.get(1), &path, |node, _| {
         let Content::Number(number) = node.content() else {
             return Ok(None);
         };
@@ -79,7 +79,7 @@ fn calculate(
 /// `JSON.TOGGLE key path`
 pub(super) fn toggle<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let path = Path::parse(args.get(2))?;
-    let results = update_each(context, args.get(1), &path, |node| {
+    let results = update_each(context, args.get(1), &path, |node, _| {
         let Content::Bool(old) = node.content() else {
             return Ok(None);
         };
@@ -101,7 +101,7 @@ pub(super) fn strappend<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Out
         _ => return Err(Error::arity("json.strappend")),
     };
     let value = parse_operand(args.get(args.len() - 1))?;
-    let results = update_each(context, args.get(1), &path, |node| {
+    let results = update_each(context, args.get(1), &path, |node, _| {
         match (node.content(), value.root().content()) {
             (Content::String(head), Content::String(tail)) => {
                 let len = Reply::count(head.len() + tail.len());

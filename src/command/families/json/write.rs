@@ -1,5 +1,6 @@
 //! The commands that store and remove values of any type: `JSON.SET`, `MSET`, `MERGE`, `DEL` and `CLEAR`.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use crate::command::context::Context;
@@ -13,7 +14,8 @@ use crate::data::value::json::{
 use crate::net::resp::{Args, Error, Reply};
 
 use super::document::{
-    Lookup, NO_SUCH_KEY, NO_SUCH_PATH, charge_script, optional_path, parse_value, with_document,
+    Lookup, NO_SUCH_KEY, NO_SUCH_PATH, NOT_A_DOCUMENT, charge_script, optional_path, parse_value,
+    with_document,
 };
 use super::plan::{Plan, create, outermost_from_last};
 
@@ -49,7 +51,12 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     }
     let limit = MemoryLimit::of(context);
     let plan = with_document(context, key, Lookup::BeforeWrite, |json, budget| {
-        plan_set(json, budget, (&path, &value), (condition, limit))
+        plan_set(
+            (json, budget),
+            (&path, &value),
+            condition,
+            Plan::new(json, limit),
+        )
     })?;
     match plan {
         Some(plan) if plan.len() == 0 => return Ok(Reply::Null),
@@ -80,12 +87,12 @@ fn new_document(path: &Path<'_>, value: &Parsed) -> Result<Json, Error> {
 
 #[inline]
 fn plan_set<'v>(
-    json: &Json,
-    budget: &mut Budget,
+    (json, budget): (&Json, &mut Budget),
     (path, value): (&Path<'_>, &'v Parsed),
-    (condition, limit): (Condition, MemoryLimit<'v>),
+    condition: Condition,
+    mut plan: Plan<'v>,
 ) -> Result<Plan<'v>, Error> {
-    let (mut plan, targets) = (Plan::new(json, limit), path.locate(json.root(), budget)?);
+    let targets = path.locate(json.root(), budget)?;
     match (targets.is_empty(), condition) {
         (true, Condition::IfPresent) | (false, Condition::IfMissing) => {}
         (true, _) => add_member(json, budget, (path, value), &mut plan)?,
@@ -140,40 +147,33 @@ pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         .map(|(index, (key, ..))| (*key, index))
         .collect();
     // A key that is named again gets a draft, which shares its pages with the stored document.
-    let mut drafts = HashMap::<&[u8], (Json, Budget)>::new();
-    let (limit, mut steps) = (MemoryLimit::of(context), Vec::with_capacity(triples.len()));
+    let mut drafts = HashMap::<&[u8], Json>::new();
+    let (limit, mut growth, mut steps) = (MemoryLimit::of(context), 0, Vec::new());
     for (index, (key, path, value)) in triples.iter().enumerate() {
-        let draft = match drafts.remove(key) {
-            Some(draft) => Some(draft),
-            None => with_document(context, key, Lookup::BeforeWrite, |json, _| {
-                Ok((json.clone(), Budget::for_document(json.packed_len())))
-            })?,
-        };
         let is_named_again = last_uses[key] > index;
-        let Some((mut json, mut budget)) = draft else {
+        let stored = context.peek::<Json>(key).map_err(|_| NOT_A_DOCUMENT)?;
+        let Some(json) = drafts.get(key).or(stored) else {
             let json = new_document(path, value)?;
-            if is_named_again {
-                drafts.insert(key, (json.clone(), Budget::for_document(json.packed_len())));
-            }
+            drafts.extend(is_named_again.then(|| (*key, json.clone())));
             steps.push(Step::Create(json));
             continue;
         };
-        let before = budget.steps();
-        let plan = plan_set(
-            &json,
-            &mut budget,
-            (path, value),
-            (Condition::Always, limit),
-        );
-        charge_script(context, budget.steps() - before);
+        let mut budget = Budget::for_one_of_several(json.packed_len());
+        let plan = Plan::new(json, limit).after(growth);
+        let plan = plan_set((json, &mut budget), (path, value), Condition::Always, plan);
+        if let (Ok(plan), true) = (&plan, is_named_again) {
+            let draft = drafts.remove(key).or_else(|| stored.cloned());
+            let mut draft = draft.ok_or(NO_SUCH_KEY)?;
+            plan.apply_to(&mut draft, 0);
+            drafts.insert(key, draft);
+        }
+        charge_script(context, budget.steps());
         let plan = Some(plan?).filter(|plan| plan.len() > 0);
         let plan = plan.ok_or(NO_SUCH_PATH)?;
-        if is_named_again {
-            plan.apply_to(&mut json);
-            drafts.insert(key, (json, budget));
-        }
+        growth = plan.total_growth();
         steps.push(Step::Change(plan));
     }
+    drop(drafts);
     for ((key, ..), step) in triples.iter().zip(steps) {
         match step {
             Step::Create(json) => create(context, key, json)?,
@@ -197,14 +197,7 @@ pub(super) fn merge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
             add_member(json, budget, (&path, &patch), &mut plan)?;
             return Ok((plan.len() > 0).then_some(plan));
         }
-        for (index, target) in outermost_from_last(targets).into_iter().enumerate() {
-            // The first merge takes no longer than parsing the patch.
-            budget.charge(index.min(1) * patch.bytes().len())?;
-            Plan::check_depth(target.location.len() + patch.depth())?;
-            merge_edits(target, patch.root(), &mut |target, edit| {
-                plan.push(target, edit, 0)
-            })?;
-        }
+        merge_into_each((json, budget), targets, &patch, &mut plan)?;
         Ok(Some(plan))
     })?;
     match planned {
@@ -213,6 +206,36 @@ pub(super) fn merge<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
         None => create(context, key, new_document(&path, &patch)?)?,
     }
     Ok(Reply::Ok)
+}
+
+/// A target that lies within another is merged first. The outer one then needs a draft with that result.
+fn merge_into_each(
+    (json, budget): (&Json, &mut Budget),
+    targets: Vec<Located<'_>>,
+    patch: &Parsed,
+    plan: &mut Plan<'_>,
+) -> Result<(), Error> {
+    let mut locations = Vec::from_iter(targets.into_iter().map(|target| target.location));
+    locations.sort_unstable_by(|one, other| other.cmp(one));
+    locations.dedup();
+    // The first merge takes no longer than parsing the patch.
+    budget.charge((locations.len() - 1).saturating_mul(patch.bytes().len()))?;
+    let (mut draft, mut applied_count) = (Cow::Borrowed(json), 0);
+    for (index, location) in locations.iter().enumerate() {
+        Plan::check_depth(location.len() + patch.depth())?;
+        if index > 0 && locations[index - 1].starts_with(location) {
+            plan.apply_to(draft.to_mut(), applied_count);
+            applied_count = plan.len();
+        }
+        let target = Located {
+            node: draft.root().descendant(location).ok_or(NO_SUCH_PATH)?,
+            location: location.clone(),
+        };
+        merge_edits(target, patch.root(), &mut |target, edit| {
+            plan.push(target, edit, 0)
+        })?;
+    }
+    Ok(())
 }
 
 pub(super) fn del<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

@@ -251,12 +251,17 @@ fn apply_to_nested(nested: &mut Nested, location: &[u32], edit: &Edit<'_>) -> Op
             return Some(item);
         }
     }
-    let content_bytes = container.content_bytes();
-    (content_bytes <= JSON_PACKED_BYTES_MAX / 2).then(|| {
-        let mut item = nested.prefix();
-        nested.container.write_content(0..content_bytes, &mut item);
+    let is_small = container.content_bytes() <= JSON_PACKED_BYTES_MAX / 2;
+    (is_small && !nested.name.as_deref().is_some_and(is_long)).then(|| {
+        let mut item = Vec::new();
+        nested.write(0..usize::MAX, &mut item);
         item
     })
+}
+
+/// Whether edits within a member's value should not have to copy its name.
+fn is_long(name: &[u8]) -> bool {
+    name.len() > JSON_PAGE_BYTES_MAX
 }
 
 /// Whether more items may join the page's. A larger page has only one.
@@ -296,7 +301,8 @@ fn paginate(items: &[u8], count: usize, is_object: bool, fill: Fill) -> Vec<Page
         let Some((name, value)) = item else {
             return pages;
         };
-        match Header::read(value).filter(|_| value.len() > JSON_PACKED_BYTES_MAX) {
+        let is_large = value.len() > JSON_PACKED_BYTES_MAX || is_long(name);
+        match Header::read(value).filter(|_| is_large) {
             None => pending_count += 1,
             Some((header, items)) => {
                 pages.push(Page::from_nested(Nested {

@@ -151,13 +151,18 @@ impl<'d> Node<'d> {
             (Content::Number(one), Content::Number(other)) => are_equal(one, other),
             (one, other) if one != other => false,
             (Content::Array(_) | Content::Object(_), _) => {
+                let (smaller, larger) = match self.packed_len() <= other.packed_len() {
+                    true => (self, other),
+                    false => (other, self),
+                };
                 let mut by_name: Option<HashMap<&[u8], Node<'_>>> = None;
-                let mut pairs = self.children().zip(other.children());
+                let mut pairs = larger.children().zip(smaller.children());
                 pairs.all(|((name, child), (other_name, other_child))| {
                     let other_child = match name == other_name {
                         true => Some(&other_child),
+                        false if name.len() > smaller.packed_len() => None,
                         false => by_name
-                            .get_or_insert_with(|| other.children().collect())
+                            .get_or_insert_with(|| smaller.children().collect())
                             .get(name),
                     };
                     other_child.is_some_and(|other| child.equals_by(*other, are_equal))

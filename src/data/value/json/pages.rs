@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::base::limits::{INLINE_FREE_ELEMENTS_MAX, JSON_PAGE_BYTES_MAX};
 use crate::data::value::Relocator;
-use crate::data::value::varint::encoded_string_len;
+use crate::data::value::varint::{encoded_string_len, put_varint};
 use crate::rt::discard;
 use crate::rt::memory::round_up_to_size_class;
 
@@ -34,7 +34,7 @@ pub(super) struct Page {
 pub(super) enum Body {
     /// Packed items.
     Items(Arc<[u8]>),
-    /// One item, whose value is a large array or object.
+    /// One item, whose value is an array or object that is large or has a long name.
     Nested(Arc<Nested>),
     Branch(Arc<Vec<Page>>),
 }
@@ -47,14 +47,19 @@ pub(super) struct Nested {
 }
 
 impl Nested {
-    /// The packed bytes that precede the container's items.
-    pub fn prefix(&self) -> Vec<u8> {
-        let mut prefix = Vec::new();
+    /// Appends a range of the packed item.
+    pub fn write(&self, range: Range<usize>, out: &mut Vec<u8>) {
+        let (mut name_len, mut header, mut start) = (Vec::new(), Vec::new(), 0);
         if let Some(name) = &self.name {
-            packed::put_name(name, &mut prefix);
+            put_varint(name.len() as u64, &mut name_len);
         }
-        self.container.header().write(&mut prefix);
-        prefix
+        self.container.header().write(&mut header);
+        for part in [&name_len, self.name.as_deref().unwrap_or_default(), &header] {
+            out.extend_from_slice(&part[intersect(&range, start, part.len())]);
+            start += part.len();
+        }
+        let content = intersect(&range, start, self.container.content_bytes());
+        self.container.write_content(content, out);
     }
 }
 
@@ -269,15 +274,7 @@ impl Page {
         match &self.body {
             _ if range.is_empty() => {}
             Body::Items(items) => out.extend_from_slice(&items[range]),
-            Body::Nested(nested) => {
-                let content_bytes = nested.container.content_bytes();
-                let prefix_len = self.bytes() - content_bytes;
-                if range.start < prefix_len {
-                    out.extend_from_slice(&nested.prefix()[intersect(&range, 0, prefix_len)]);
-                }
-                let content = intersect(&range, prefix_len, content_bytes);
-                nested.container.write_content(content, out);
-            }
+            Body::Nested(nested) => nested.write(range, out),
             Body::Branch(pages) => {
                 let mut start = 0;
                 for page in pages.iter() {

@@ -53,7 +53,8 @@ impl Model {
         depth: usize,
     ) -> Vec<(String, Model)> {
         let item = |_| {
-            let name = format!("{:x}", rng.below(u64::MAX));
+            let width = if rng.below(300) == 0 { 900 } else { 0 };
+            let name = format!("{:0width$x}", rng.below(u64::MAX));
             let name = if is_object { name } else { String::new() };
             (name, Model::random(rng, size, depth))
         };
@@ -372,7 +373,7 @@ fn mutated_paths_give_the_same_values_and_steps_however_a_document_is_stored() {
             selecting += usize::from(result.is_ok_and(|(text, _)| !text.is_empty()));
         }
     }
-    assert!(selecting > 1000);
+    assert!(selecting as u64 > scaled_rounds(20_000) / 20);
 }
 
 #[test]

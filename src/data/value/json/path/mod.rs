@@ -14,7 +14,9 @@ mod select;
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::base::limits::{JSON_MATCHES_MAX, JSON_STEPS_BASE, JSON_STEPS_PER_BYTE};
+use crate::base::limits::{
+    JSON_MATCHES_MAX, JSON_STEPS_BASE, JSON_STEPS_BASE_PER_KEY, JSON_STEPS_PER_BYTE,
+};
 
 use super::{Content, Node};
 
@@ -96,6 +98,13 @@ impl Budget {
         }
     }
 
+    /// The budget of a command that may name any number of keys.
+    pub fn for_one_of_several(packed_len: usize) -> Budget {
+        let mut budget = Budget::for_document(packed_len);
+        budget.steps_max -= JSON_STEPS_BASE - JSON_STEPS_BASE_PER_KEY;
+        budget
+    }
+
     /// The steps taken so far.
     pub fn steps(&self) -> u64 {
         self.steps
@@ -121,6 +130,15 @@ impl Budget {
         const SCANNED_CHILDREN_MAX: usize = 1024;
         const CHILDREN_PER_STEP: usize = 4;
         self.charge(1 + children.min(SCANNED_CHILDREN_MAX) / CHILDREN_PER_STEP)
+    }
+
+    /// Charges for putting values of `packed_len` bytes into a reply.
+    ///
+    /// # Errors
+    /// The budget is spent.
+    #[inline]
+    pub fn charge_reply(&mut self, packed_len: usize) -> Result<(), PathError> {
+        self.charge(packed_len / 2)
     }
 
     /// Charges for comparing two values.
@@ -250,13 +268,11 @@ fn locate<'d>(
     root: Node<'d>,
     budget: &mut Budget,
 ) -> Result<Vec<Located<'d>>, PathError> {
-    /// What a level of a location costs: the memory for it, and the pages that an edit passes.
-    const LEVEL_STEPS: usize = 4;
     let mut found = Vec::new();
     let mut walk = Walk::new(root, budget);
     walk.follow(segments, root, None, &mut |budget, node, trail| {
-        let location = Trail::location(trail);
-        budget.charge(LEVEL_STEPS * location.len())?;
+        let (location, steps) = Trail::resolve(trail);
+        budget.charge(steps)?;
         found.push(Located { node, location });
         budget.count_match()
     })?;

@@ -12,20 +12,34 @@ use super::{Budget, PathError, Segment, Selector};
 /// document does not bound it.
 const RECURSION_MAX: usize = 2 * JSON_DEPTH_MAX + 16;
 
+/// What each level of a location costs an edit. In a container of up to [`SCANNED_BYTES_MAX`], the children before it
+/// count too.
+const LEVEL_STEPS: usize = 4;
+const SCANNED_BYTES_MAX: usize = 4096;
+
+/// A child's name costs a step for this many bytes, since an edit may copy it.
+const NAME_BYTES_PER_STEP: usize = 128;
+
 const REVERSED_BLOCK_LEN: usize = 1024;
 
 /// The location of a value, as a list on the stack from its own position up to the root.
 pub(super) struct Trail<'t> {
+    container: Node<'t>,
     position: u32,
     parent: Option<&'t Trail<'t>>,
 }
 
 impl Trail<'_> {
-    pub fn location(trail: Option<&Trail<'_>>) -> Vec<u32> {
-        let upwards = std::iter::successors(trail, |trail| trail.parent);
-        let mut location: Vec<u32> = upwards.map(|trail| trail.position).collect();
+    /// The location, and the steps that an edit takes to reach it.
+    pub fn resolve(trail: Option<&Trail<'_>>) -> (Vec<u32>, usize) {
+        let (mut location, mut steps) = (Vec::new(), 0);
+        for level in std::iter::successors(trail, |trail| trail.parent) {
+            let is_scanned = level.container.packed_len() <= SCANNED_BYTES_MAX;
+            steps += LEVEL_STEPS + usize::from(is_scanned) * level.position as usize / 8;
+            location.push(level.position);
+        }
         location.reverse();
-        location
+        (location, steps)
     }
 }
 
@@ -76,6 +90,7 @@ impl<'w, 'd> Walk<'w, 'd> {
         }
         self.recursion += 1;
         let below = |position: usize| Trail {
+            container: node,
             position: position as u32,
             parent: trail,
         };
@@ -115,14 +130,16 @@ impl<'w, 'd> Walk<'w, 'd> {
                 self.pick_slice((*start, *end, *step), (node, len), pick)?;
             }
             (Selector::Wildcard, _) => {
-                for (position, (_, child)) in node.children().enumerate() {
+                for (position, (name, child)) in node.children().enumerate() {
+                    self.budget.charge(name.len() / NAME_BYTES_PER_STEP)?;
                     pick(self, position, child)?;
                 }
             }
             (Selector::Filter(condition), _) => {
                 self.budget.charge(1)?;
-                for (position, (_, child)) in node.children().enumerate() {
+                for (position, (name, child)) in node.children().enumerate() {
                     if self.holds(condition, child)? {
+                        self.budget.charge(name.len() / NAME_BYTES_PER_STEP)?;
                         pick(self, position, child)?;
                     }
                 }
