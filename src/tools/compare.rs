@@ -1,7 +1,7 @@
 //! `quorate compare`: checks whether two servers or clusters hold the same keys and functions.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Command;
 
@@ -156,6 +156,7 @@ impl Comparison {
         self.key_count += keys.len() as u64;
         let has_difference = self.difference_count > 0;
         let mut retries = if has_difference { 1 } else { REREADS_MAX };
+        let mut deadline = None;
         while !keys.is_empty() {
             let pairs = self.first.fetch(db, &keys)?.into_iter();
             let pairs = pairs.zip(self.second.fetch(db, &keys)?);
@@ -176,7 +177,10 @@ impl Comparison {
             if !keys.is_empty() && !has_difference {
                 std::thread::sleep(REREAD_DELAY);
             }
-            retries = retries.saturating_sub(1);
+            // Large values take longer to read than the delay.
+            let deadline =
+                *deadline.get_or_insert(Instant::now() + REREAD_DELAY * REREADS_MAX as u32);
+            retries = retries.saturating_sub(1) * usize::from(Instant::now() < deadline);
         }
         Ok(())
     }
