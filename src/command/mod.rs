@@ -96,6 +96,7 @@ pub use context::{ChangeOrigin, Context, Dataset, Renames, Rng, ScriptMode, Visi
 pub use eval::{declares_no_writes, has_uncached_script, skip_scripts_in_entry};
 pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
 pub use expiry::parse_timeout_ms;
+pub use families::bloom::replay_error;
 pub use families::diagnostics::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID};
 pub use families::hll::decode_registers as hll_registers;
 pub use families::keys::{

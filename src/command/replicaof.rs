@@ -22,6 +22,7 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::{Context, Renames};
 use super::eventual::is_db_independent;
+use super::families::bloom::replay_error;
 use super::families::connection::{HELP_FLAGS, session_command_spec};
 use super::mutation;
 use super::once::ONCE_ID;
@@ -285,7 +286,7 @@ fn apply_batch(
         // timestamps.
         let needs_real_time = spec.group == Group::Stream;
         context.now_ms = if needs_real_time { now_ms } else { 0 };
-        if let Reply::Error(error) = run(context, spec, db, args) {
+        if let Some(error) = replay_error(spec, &run(context, spec, db, args)) {
             failed += 1;
             first_error.get_or_insert_with(|| format!("{}: {}", spec.name, error.0));
             // The rest of the error may quote keys, which INFO must not show.

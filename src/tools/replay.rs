@@ -8,13 +8,13 @@ use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::catalog::{Catalog, CatalogChange, version};
 use crate::command::{
-    Context, Dataset, Flags, Group, Renames, Rng, Route, Spec, Visibility, resolve, run,
-    runs_script,
+    Context, Dataset, Flags, Group, Renames, Rng, Route, Spec, Visibility, replay_error, resolve,
+    run, runs_script,
 };
 use crate::data::keyspace::{ChangeSink, Keyspace};
 use crate::data::rdb::{Entry, RdbDialect, read_value};
 use crate::features::replicaof::{emit_append_commands, with_absolute_expiry};
-use crate::net::resp::{Args, OwnedArgs, Reply, parse_int};
+use crate::net::resp::{Args, OwnedArgs, parse_int};
 
 use super::loader::{Loader, corrupt_value_error};
 use super::outcome::format_key;
@@ -128,7 +128,7 @@ impl Replay {
         let mut outcome = Ok(());
         self.with_context(db, now_ms, |context| {
             run(spec, context, args, &mut (), |(), reply| {
-                if let Reply::Error(error) = reply {
+                if let Some(error) = replay_error(spec, reply) {
                     outcome = Err(format!("{} that fails: {}", spec.name, error.0));
                 }
             });

@@ -3,8 +3,11 @@
 use crate::base::limits::BLOOM_BYTES_MAX;
 use crate::command::context::Context;
 use crate::command::families::memory_limit::MemoryLimit;
+use crate::command::spec::{Group, Spec};
 use crate::data::value::GrowthError;
-use crate::net::resp::Error;
+use crate::net::resp::{Error, Reply};
+
+const FILTER_FULL: &str = "ERR non scaling filter is full";
 
 #[derive(Clone, Copy)]
 pub struct SizeLimit<'c>(MemoryLimit<'c>);
@@ -32,7 +35,7 @@ impl<'c> SizeLimit<'c> {
     #[cold]
     pub fn error(self, cause: GrowthError) -> Error {
         Error::from_static(match cause {
-            GrowthError::NonScaling => "ERR non scaling filter is full",
+            GrowthError::NonScaling => FILTER_FULL,
             GrowthError::ErrorRateUnderflow => {
                 "ERR the error rate of the filter's next layer is too small"
             }
@@ -41,5 +44,21 @@ impl<'c> SizeLimit<'c> {
             }
             GrowthError::TooLarge => "ERR the filter would be larger than 512 MB",
         })
+    }
+}
+
+/// The error of a command that has succeeded on another server, if it did not have its whole effect here.
+///
+/// `BF.MADD` and `BF.INSERT` report an error for each item. A filter that cannot scale has refused the same items there.
+pub fn replay_error<'r>(spec: &Spec, reply: &'r Reply<'_>) -> Option<&'r Error> {
+    match reply {
+        Reply::Error(error) => Some(error),
+        Reply::Array(items) if spec.group == Group::Bloom => {
+            items.iter().find_map(|item| match item {
+                Reply::Error(error) if error.0 != FILTER_FULL => Some(error),
+                _ => None,
+            })
+        }
+        _ => None,
     }
 }
