@@ -9,7 +9,9 @@ use crate::data::rdb::{
     Entry, RdbDialect, RdbFormat, SkippedEntry, append_footer, payload_version_for_dialect,
     read_value, write_value,
 };
-use crate::data::value::{EncodingLimits, Value, ValueRef};
+use crate::data::value::{
+    Bloom, BloomOutline, BloomParameters, EncodingLimits, Json, Value, ValueRef, ValueVariant,
+};
 use crate::features::replicaof::emit_append_commands;
 use crate::net::resp_client::{Info, Reply};
 
@@ -108,8 +110,7 @@ impl Loader {
             return self.send_set(entry.key, expires_at_ms, &text.as_bytes());
         }
         if entry.is_large_module_value() {
-            self.pipeline.push(&[b"UNLINK", entry.key])?;
-            return self.send_append_commands(entry.key, expires_at_ms, &value()?);
+            return self.replace_in_pieces(entry.key, expires_at_ms, &value()?);
         }
         self.payload.clear();
         self.payload.extend_from_slice(entry.content);
@@ -138,8 +139,7 @@ impl Loader {
         let is_divisible = !matches!(value, ValueRef::Stream(_) | ValueRef::Custom(_));
         if is_divisible && self.payload.len() > RDB_PART_BYTES {
             self.payload = Vec::new();
-            self.pipeline.push(&[b"UNLINK", key])?;
-            return self.send_append_commands(key, expires_at_ms, &value.to_value());
+            return self.replace_in_pieces(key, expires_at_ms, &value.to_value());
         }
         self.send_restore(key, expires_at_ms, RdbDialect::Redis)
     }
@@ -179,6 +179,36 @@ impl Loader {
             b"ABSTTL",
         ];
         self.pipeline.push(&command)
+    }
+
+    /// Replaces the key by several commands. If the target may lack the value's type, a `RESTORE` of an empty value
+    /// tests that first, so that a rejected key keeps what it had.
+    fn replace_in_pieces(
+        &mut self,
+        key: &[u8],
+        expires_at_ms: u64,
+        value: &Value,
+    ) -> Result<(), String> {
+        let empty = match value {
+            Value::Json(_) => Some(Json::default().into_value()),
+            Value::Bloom(_) => BloomOutline::new(BloomParameters::default(), usize::MAX)
+                .ok()
+                .map(|outline| Bloom::from_outline(outline).into_value()),
+            _ => None,
+        };
+        if let Some(empty) = empty {
+            self.pipeline.flush()?;
+            let rejected_keys = self.pipeline.rejected_keys;
+            self.payload.clear();
+            write_value(empty.view(), RdbFormat::Redis72, &mut self.payload);
+            self.send_restore(key, 0, RdbDialect::Redis)?;
+            self.pipeline.flush()?;
+            if self.pipeline.rejected_keys > rejected_keys {
+                return Ok(());
+            }
+        }
+        self.pipeline.push(&[b"UNLINK", key])?;
+        self.send_append_commands(key, expires_at_ms, value)
     }
 
     /// Adds the elements of `value` to the key with commands such as `RPUSH`, then sets the key's expiry, if any.

@@ -271,7 +271,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// As [`Pipeline::push`].
-    fn flush(&mut self) -> Result<(), String> {
+    pub fn flush(&mut self) -> Result<(), String> {
         self.send()?;
         while !self.in_flight.is_empty() {
             self.read_replies()?;
