@@ -160,6 +160,8 @@ impl Propagation {
         let strategy = match spec.name {
             // A lexical range is only defined if all members have the same score.
             "zremrangebylex" if has_mixed_scores(context, args.get(1)) => Strategy::KeyState,
+            // A replica without the value's module lacks the source key, so it would fail the command.
+            "rename" | "renamenx" if has_module_value(context, args.get(1)) => Strategy::KeyState,
             _ => Strategy::for_command(spec),
         };
         Propagation {
@@ -345,15 +347,6 @@ impl Propagation {
 
 fn emit_verbatim(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut Emit<'_>) {
     let db = context.db as u8;
-    // A replica that lacks the value's type lacks the source key, and would keep the value that it overwrites.
-    if spec.name == "rename"
-        && args.get(1) != args.get(2)
-        && context
-            .entry_even_if_expired(db, args.get(2))
-            .is_some_and(|entry| is_module_value(entry.value()))
-    {
-        emit(db, &[b"DEL", args.get(2)]);
-    }
     // Only a missing key is certain to take the first chunk of a filter.
     if spec.name == "bf.loadchunk" && args.get(2) == b"1" {
         emit(db, &[b"DEL", args.get(1)]);
@@ -368,6 +361,11 @@ fn is_propagating_shard(spec: &Spec, context: &Context<'_>) -> bool {
     let runs_once =
         spec.route == Route::WriteAll(Combine::Catalog) && context.dataset.has_other_shards();
     context.dataset.is_first_shard() || runs_once
+}
+
+fn has_module_value(context: &Context<'_>, key: &[u8]) -> bool {
+    let entry = context.peek_entry(key);
+    entry.is_some_and(|entry| is_module_value(entry.value()))
 }
 
 /// Whether `key` holds a sorted set whose members do not all have the same score. O(log n).

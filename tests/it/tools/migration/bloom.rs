@@ -96,7 +96,11 @@ fn replicaof_follows_the_filters_of_its_source() {
 #[test]
 fn a_redis_replica_without_the_module_gets_the_other_keys() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start_pinned("redis-8", directory.path(), &[]) else {
+    let Some(redis) = Redis::start_pinned(
+        "redis-8",
+        directory.path(),
+        &["--propagation-error-behavior", "panic"],
+    ) else {
         return;
     };
     let (source, mut replica) = (server_with_filters(), TestClient::connect(redis.port()));
@@ -115,4 +119,44 @@ fn a_redis_replica_without_the_module_gets_the_other_keys() {
     });
     replica.expect(&[("KEYS *", "[last]")]);
     assert!(source.client().info_field("slave0").contains("omitted="));
+}
+
+#[test]
+fn items_that_a_filter_cannot_take_are_reported_unless_the_source_refused_them_too() {
+    let directory = tempfile::tempdir().unwrap();
+    let items = Vec::from_iter((0..30_000).map(|item| item.to_string())).join(" ");
+    for (options, is_complete) in [("NONSCALING", true), ("EXPANSION 32768", false)] {
+        let mut commands = String::new();
+        for line in [
+            format!("BF.RESERVE k 0.01 20000 {options}"),
+            format!("BF.MADD k {items}"),
+        ] {
+            commands += &format!("*{}\r\n", line.split(' ').count());
+            commands.extend(
+                line.split(' ')
+                    .map(|word| format!("${}\r\n{word}\r\n", word.len())),
+            );
+        }
+        let (file, server) = (directory.path().join("filter.aof"), Server::start(&[]));
+        std::fs::write(&file, commands).unwrap();
+        let imported = run_quorate(&["import", path_str(&file), "--to", &address(&server)]);
+        match is_complete {
+            true => drop(imported.expect_success()),
+            false => assert!(imported.expect_incomplete().contains("larger than 512 MB")),
+        }
+    }
+}
+
+#[test]
+fn a_target_that_rejects_a_large_filter_keeps_its_own_key() {
+    let source = Server::start(&[]);
+    let items = Vec::from_iter((0..300_000).map(|item| item.to_string())).join(" ");
+    let line = format!("BF.INSERT large CAPACITY 1500000 ITEMS {items}");
+    assert!(!source.client().run(&line).is_error(""));
+    let target = Server::start(&["--cluster-version-max", "3"]);
+    target.client().expect(&[("SET large mine", "OK")]);
+    let args = ["import", &address(&source), "--to", &address(&target)];
+    let output = run_quorate(&args).expect_incomplete();
+    assert!(output.contains("0 keys imported"), "{output}");
+    target.client().expect(&[("GET large", "mine")]);
 }
