@@ -40,8 +40,8 @@ const SECTIONS: &[Section] = &[
     ("keyspace", "Keyspace", true, write_keyspace),
 ];
 
-fn write_modules(_: &MetricsSnapshot, lines: &mut InfoWriter) {
-    for name in MODULES {
+fn write_modules(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for name in MODULES.iter().filter(|_| snapshot.has_modules) {
         lines.add(
             "module",
             format_args!(

@@ -43,6 +43,8 @@ pub struct MetricsSnapshot {
     pub round_trips: Vec<(u64, Histogram)>,
     /// Whether writes can be acknowledged.
     pub has_quorum: bool,
+    /// Whether the cluster version has JSON documents and Bloom filters.
+    pub has_modules: bool,
     pub latency_events: LatencyEvents,
     /// Key statistics for each database. `INFO` omits empty databases.
     pub keyspace: Vec<KeyspaceInfo>,

@@ -18,6 +18,8 @@ pub fn is_valid_name(name: &[u8]) -> bool {
 pub struct NodeIdentity {
     pub is_cluster: bool,
     pub is_replica: bool,
+    /// Whether the cluster version has JSON documents and Bloom filters.
+    pub has_modules: bool,
 }
 
 pub struct HelloArgs<'a> {
@@ -91,13 +93,13 @@ impl<'a> HelloArgs<'a> {
             text("role"),
             text(if node.is_replica { "replica" } else { "master" }),
             text("modules"),
-            module_list(),
+            module_list(node),
         ])
     }
 }
 
 /// The reply of `MODULE LIST`: the modules of Redis whose types are built in here.
-pub fn module_list() -> Reply<'static> {
+pub fn module_list(node: NodeIdentity) -> Reply<'static> {
     let text = |text: &'static str| Reply::bulk(text.as_bytes());
     let describe = |name| {
         let fields = [
@@ -113,5 +115,11 @@ pub fn module_list() -> Reply<'static> {
                 .collect(),
         )
     };
-    Reply::Array(MODULES.map(describe).into())
+    Reply::Array(
+        MODULES
+            .into_iter()
+            .filter(|_| node.has_modules)
+            .map(describe)
+            .collect(),
+    )
 }

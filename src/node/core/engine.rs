@@ -18,7 +18,7 @@ use crate::base::merge::RoutedIndexes;
 use crate::base::metrics::{CoreMetrics, Rates, Stage};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Catalog, Source};
+use crate::catalog::{Catalog, Feature, Source};
 use crate::client::DirectCommands;
 use crate::command::session::NodeIdentity;
 use crate::data::acl::Users;
@@ -428,6 +428,7 @@ impl Engine {
         NodeIdentity {
             is_cluster: self.admission.redirects() || self.catalog.is_partitioned(),
             is_replica: !is_leader || self.catalog.has_active_source(),
+            has_modules: self.catalog.supports(Feature::ModuleTypes),
         }
     }
 

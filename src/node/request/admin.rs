@@ -48,8 +48,8 @@ pub(super) const HANDLERS: SessionHandlers = &[
     }),
     ("config|rewrite", config_rewrite),
     ("info", info),
-    ("module|list", |_, client, _| {
-        reply_now(client, Ok(module_list()))
+    ("module|list", |engine, client, _| {
+        reply_now(client, Ok(module_list(engine.identity())))
     }),
     ("save", |engine, client, request| {
         let query = CoreRequest::Checkpoint(SaveKind::Foreground);

@@ -273,7 +273,10 @@ impl Engine {
 
     /// Merges the cores' statistics reports into the metrics of the whole node.
     pub(super) fn merge_reports(&self, responses: &[CoreResponse]) -> MetricsSnapshot {
-        let mut snapshot = MetricsSnapshot::default();
+        let mut snapshot = MetricsSnapshot {
+            has_modules: self.identity().has_modules,
+            ..MetricsSnapshot::default()
+        };
         let mut all = metrics::CoreMetrics::default();
         let (mut subscriptions, mut tracked) =
             (SubscriptionStats::default(), TrackingStats::default());
