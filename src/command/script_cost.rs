@@ -148,11 +148,6 @@ impl ValueSizes<'_, '_> {
             "lcs" => self.string_len(args.get(1)) * self.string_len(args.get(2)),
             "setrange" => growth(number(2)),
             "setbit" => growth(number(2).map(|bit| bit / 8)),
-            _ if spec.group == Group::Bloom => {
-                args.len().saturating_sub(2) as u64
-                    * self.probe_count(args.get(1))
-                    * ELEMENT_SCAN_WORK
-            }
             "pfmerge" => args.len() as u64 * 2048,
             "pfcount" if args.len() > 2 => args.len() as u64 * 2048,
             _ => 0,
@@ -171,6 +166,11 @@ impl ValueSizes<'_, '_> {
                     true => found.unsigned_abs() * LOOKUP_WORK,
                     false => self.smallest_source_size(spec, args) * LOOKUP_WORK,
                 }
+            }
+            // Only now does the filter have the layers that the command has added.
+            _ if spec.group == Group::Bloom => {
+                let item_count = args.len().saturating_sub(2) as u64;
+                item_count * self.probe_count(args.get(1)) * ELEMENT_SCAN_WORK
             }
             _ => scanned,
         }

@@ -130,7 +130,7 @@ fn rules_that_do_not_round_trip_are_rejected() {
 #[test]
 fn rules_for_unsupported_commands_allow_nothing() {
     let line =
-        b"# a comment\nuser u on +@array +@json +json.set +FT.SEARCH +vadd +script|show +failover";
+        b"# a comment\nuser u on +@array +@cuckoo +ts.add +FT.SEARCH +vadd +script|show +failover";
     let users = parse_acl_file(line, "f", &LOCAL_RULE_OPTIONS).unwrap();
     let may_run = |spec: &&crate::command::Spec| users[0].selectors()[0].may_run(spec.id, None);
     assert!(!crate::command::table().iter().any(may_run));

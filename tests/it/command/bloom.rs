@@ -154,5 +154,21 @@ fn filters_wait_for_cluster_version_4() {
             .run("EVAL return(redis.call('BF.ADD','k','a')) 0")
             .is_error("ERR")
     );
-    assert_eq!(client.run("DBSIZE").int(), 0);
+    client.expect(&[
+        ("DBSIZE", ":0"),
+        ("MODULE LIST", "[]"),
+        ("CONFIG GET bf-initial-size", "[bf-initial-size 5]"),
+    ]);
+    assert!(!client.run("INFO modules").text().contains("name=bf"));
+}
+
+#[test]
+fn the_layers_that_a_command_adds_count_against_the_work_limit_of_a_script() {
+    let server = Server::start(&[]);
+    let mut client = server.client();
+    client.run("CONFIG SET script-max-work 10000000");
+    let script = "local t = {} for i = 1, 300 do t[i] = i end for i = 1, 20 do \
+        redis.call('BF.INSERT', 'k', 'CAPACITY', 1, 'EXPANSION', 1, 'ITEMS', unpack(t)) redis.call('DEL', 'k') end";
+    let reply = format_reply(&client.call(&["EVAL", script, "0"]));
+    assert!(reply.contains("script-max-work"), "{reply}");
 }

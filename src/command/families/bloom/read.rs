@@ -17,16 +17,22 @@ fn membership(filter: Option<&Bloom>, item: &[u8]) -> Reply<'static> {
     Reply::Bool(filter.is_some_and(|filter| filter.contains(BloomHash::of(item))))
 }
 
+/// As in Redis, a key of another type holds no item.
+#[inline]
+fn filter_if_any<'k>(context: &'k Context<'_>, args: Args<'_>) -> Option<&'k Bloom> {
+    context.read(args.get(1)).ok().flatten()
+}
+
 fn count(number: u64) -> Reply<'static> {
     Reply::Int(number.try_into().unwrap_or(i64::MAX))
 }
 
 pub(super) fn exists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    Ok(membership(context.read(args.get(1))?, args.get(2)))
+    Ok(membership(filter_if_any(context, args), args.get(2)))
 }
 
 pub(super) fn mexists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let filter = context.read(args.get(1))?;
+    let filter = filter_if_any(context, args);
     Ok(Reply::Array(
         args.iter_from(2)
             .map(|item| membership(filter, item))

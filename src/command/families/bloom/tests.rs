@@ -91,7 +91,7 @@ fn older_forms_and_inconsistent_filters_are_skipped_with_the_reason() {
     let payload = dump(fixture, "k");
     // Offsets of the encoding's version, the options, the hashes, the bits and the exponent.
     for (offset, byte, reason) in [
-        (9, 3, ""),
+        (9, 3, ": encoding version 3"),
         (
             15,
             1,
