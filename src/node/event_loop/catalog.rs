@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::base::hint::unlikely;
-use crate::catalog::{Catalog, Feature};
+use crate::catalog::Catalog;
 use crate::client::{Client, Clients};
 use crate::command::session::Role;
 use crate::command::{CATALOG_CHANGE_ID, mutation, users};
@@ -47,11 +47,7 @@ impl Engine {
             self.catalog = catalog;
             return;
         }
-        // Until the cluster has Bloom filters, `CONFIG REWRITE` must keep their lines as earlier releases did.
-        let has_filters = catalog.supports(Feature::ModuleTypes);
-        let settings = catalog.settings();
-        self.config
-            .follow(settings.filter(|(name, _)| has_filters || !name.starts_with("bf-")));
+        self.config.follow(catalog.settings());
         self.admission.on_catalog_change(&catalog);
         self.outbox.pubsub.clear_publish_detector_cache();
         if let Some(raft) = &self.raft {

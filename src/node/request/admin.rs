@@ -127,6 +127,10 @@ fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> F
     }
     let failed = |error| Error::new(format!("ERR Rewriting config file: {error}"));
     let mut config = engine.config.clone();
+    // The catalog cannot hold a setting of a later cluster version, so its line keeps its value.
+    let lines = engine.config.lines_for_all().iter();
+    let later = lines.filter(|(name, _)| version_of_setting(name) > engine.catalog.version());
+    config.follow(later.map(|(name, value)| (name.as_str(), value.clone())));
     config.set_users(
         engine
             .users

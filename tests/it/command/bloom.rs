@@ -154,11 +154,7 @@ fn filters_wait_for_cluster_version_4() {
             .run("EVAL return(redis.call('BF.ADD','k','a')) 0")
             .is_error("ERR")
     );
-    client.expect(&[
-        ("DBSIZE", ":0"),
-        ("MODULE LIST", "[]"),
-        ("CONFIG GET bf-initial-size", "[bf-initial-size 5]"),
-    ]);
+    client.expect(&[("DBSIZE", ":0"), ("MODULE LIST", "[]")]);
     assert!(!client.run("INFO modules").text().contains("name=bf"));
 }
 
@@ -171,4 +167,14 @@ fn the_layers_that_a_command_adds_count_against_the_work_limit_of_a_script() {
         redis.call('BF.INSERT', 'k', 'CAPACITY', 1, 'EXPANSION', 1, 'ITEMS', unpack(t)) redis.call('DEL', 'k') end";
     let reply = format_reply(&client.call(&["EVAL", script, "0"]));
     assert!(reply.contains("script-max-work"), "{reply}");
+}
+
+#[test]
+fn config_rewrite_keeps_the_settings_of_filters_below_cluster_version_4() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "cluster-version-max 3\nbf-initial-size 5\n").unwrap();
+    let server = Server::start_with_config(file.path(), 1);
+    server.client().expect(&[("CONFIG REWRITE", "OK")]);
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.contains("bf-initial-size 5\n"), "{text}");
 }

@@ -155,7 +155,8 @@ fn a_target_that_rejects_a_large_filter_keeps_its_own_key() {
     assert!(!source.client().run(&line).is_error(""));
     let target = Server::start(&["--cluster-version-max", "3"]);
     target.client().expect(&[("SET large mine", "OK")]);
-    let args = ["import", &address(&source), "--to", &address(&target)];
+    let from = format!("redis://{}", address(&source));
+    let args = ["import", &from, "--to", &address(&target)];
     let output = run_quorate(&args).expect_incomplete();
     assert!(output.contains("0 keys imported"), "{output}");
     target.client().expect(&[("GET large", "mine")]);
