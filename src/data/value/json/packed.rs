@@ -18,6 +18,7 @@
 //! The readers here panic on malformed bytes, so bytes from outside must pass [`check_items`] first.
 
 use crate::data::value::varint::{put_string, put_varint, take_string, take_varint, varint_len};
+use crate::rt::memory::prefetch;
 
 use super::{Content, Number};
 
@@ -36,6 +37,9 @@ const FIRST_SHORT_STRING: u8 = 128;
 
 const POWERS_OF_TEN: [f64; 7] = [1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6];
 const MANTISSA_LIMIT: i64 = 1 << 48;
+
+const CACHE_LINE_BYTES: usize = 64;
+const PREFETCHED_LINES_MAX: usize = 16;
 
 const MALFORMED: &str = "packed JSON is well-formed";
 
@@ -153,25 +157,32 @@ pub(super) fn put_name(name: &[u8], out: &mut Vec<u8>) {
 }
 
 /// The length of the value at the start of `bytes`, of which only the first few need to be present.
-#[inline]
+#[inline(always)]
 pub(super) fn try_value_len(bytes: &[u8]) -> Option<usize> {
-    let (&tag, mut rest) = bytes.split_first()?;
+    match *bytes.first()? {
+        tag @ FIRST_SHORT_STRING.. => Some(1 + usize::from(tag - FIRST_SHORT_STRING)),
+        NULL | FALSE | TRUE | FIRST_SMALL_INTEGER.. => Some(1),
+        tag => len_after_tag(tag, bytes),
+    }
+}
+
+/// [`try_value_len`] for the values whose length is not in their tag.
+fn len_after_tag(tag: u8, bytes: &[u8]) -> Option<usize> {
+    let mut rest = &bytes[1..];
     let following = match tag {
-        FIRST_SHORT_STRING.. => return Some(1 + usize::from(tag - FIRST_SHORT_STRING)),
-        NULL | FALSE | TRUE | FIRST_SMALL_INTEGER.. => return Some(1),
         FLOAT => 8,
         LONG_STRING => take_varint(&mut rest)?,
         ARRAY | OBJECT => {
             let content_bytes = take_varint(&mut rest)?;
             take_varint(&mut rest).map(|_| content_bytes)?
         }
-        POSITIVE | NEGATIVE | FIRST_DECIMAL.. => take_varint(&mut rest).map(|_| 0)?,
+        _ => take_varint(&mut rest).map(|_| 0)?,
     };
     (bytes.len() - rest.len()).checked_add(following as usize)
 }
 
 /// Consumes an item, and returns its name and value. An element's name is empty. `None` if it is truncated.
-#[inline]
+#[inline(always)]
 pub(super) fn take_item<'b>(items: &mut &'b [u8], is_object: bool) -> Option<(&'b [u8], &'b [u8])> {
     let mut rest = *items;
     let name = match is_object {
@@ -204,6 +215,10 @@ pub(super) fn find_value(items: &[u8], position: usize, is_object: bool) -> (usi
 /// The position and the value of the member `name`.
 #[inline]
 pub(super) fn find_member<'b>(mut members: &'b [u8], name: &[u8]) -> Option<(usize, &'b [u8])> {
+    // Each member's offset depends on the one before it, so the scan would miss the cache once for each line.
+    for line in members.chunks(CACHE_LINE_BYTES).take(PREFETCHED_LINES_MAX) {
+        prefetch(line.as_ptr());
+    }
     let mut position = 0;
     loop {
         let (other, value) = take_item(&mut members, true)?;
