@@ -65,7 +65,7 @@ BENCHMARKS = {
     "transactions": Benchmark("perf/groups BINARY --parts transactions --rounds 3"),
     "large-move": Benchmark("perf/groups BINARY --parts large-move --rounds 1"),
     "order": Benchmark("perf/groups BINARY --parts order --rounds 3"),
-    "types": Benchmark("perf/module-types BINARY"),
+    "types": Benchmark("perf/module-types BINARY --rounds 9"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
