@@ -38,8 +38,12 @@ pub const JSON_MATCHES_MAX: usize = 4_000_000;
 pub const JSON_STEPS_BASE: u64 = 10_000_000;
 pub const JSON_STEPS_PER_BYTE: u64 = 4;
 
-/// Replaces [`JSON_STEPS_BASE`] in `JSON.MGET` and `JSON.MSET`, whose keys would multiply it. They cannot share one
-/// budget, because each shard sees only its own keys.
+/// The steps for reaching a value to edit that do not count towards that limit. A small number has too few bytes to
+/// pay for its own edit.
+pub const JSON_STEPS_PER_EDIT: u64 = 128;
+
+/// The triples of `JSON.MSET` divide [`JSON_STEPS_BASE`], down to this many for each. A key of `JSON.MGET` always gets
+/// this many, because each shard sees only its own keys.
 pub const JSON_STEPS_BASE_PER_KEY: u64 = 100_000;
 
 /// The largest compiled regular expression in a filter.

@@ -153,3 +153,19 @@ fn a_long_name_is_not_propagated_with_each_value_below_it() {
     let commands = fixture.propagated.mutation_commands_at(0);
     assert!(commands.map(|(_, bytes)| bytes.len()).sum::<usize>() < 2 * document.len());
 }
+
+#[test]
+fn every_number_of_a_dense_matrix_can_be_changed() {
+    let mut fixture = Fixture::new();
+    let row = format!("[{}]", ["1"; 1500].join(","));
+    let matrix = format!("[{}]", [&row[..]; 80].join(","));
+    run(&mut fixture, &["JSON.SET", "a", "$", &matrix]);
+    assert_eq!(
+        run(&mut fixture, &["JSON.MSET", "a", "$[*][*]", "2"]),
+        "+OK"
+    );
+    assert_eq!(
+        run(&mut fixture, &["JSON.GET", "a", "$[?@[-1]!=2]"]),
+        "\"[]\""
+    );
+}

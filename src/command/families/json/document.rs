@@ -76,7 +76,7 @@ pub(super) fn with_document<T>(
         return Ok(None);
     };
     let mut budget = match lookup {
-        Lookup::OneOfSeveral => Budget::for_one_of_several(json.packed_len()),
+        Lookup::OneOfSeveral => Budget::for_one_of(usize::MAX, json.packed_len()),
         Lookup::Read | Lookup::BeforeWrite => Budget::for_document(json.packed_len()),
     };
     let result = work(json, &mut budget);

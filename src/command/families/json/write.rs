@@ -158,7 +158,7 @@ pub(super) fn mset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
             steps.push(Step::Create(json));
             continue;
         };
-        let mut budget = Budget::for_one_of_several(json.packed_len());
+        let mut budget = Budget::for_one_of(triples.len(), json.packed_len());
         let plan = Plan::new(json, limit).after(growth);
         let plan = plan_set((json, &mut budget), (path, value), Condition::Always, plan);
         if let (Ok(plan), true) = (&plan, is_named_again) {

@@ -16,6 +16,7 @@ use std::fmt;
 
 use crate::base::limits::{
     JSON_MATCHES_MAX, JSON_STEPS_BASE, JSON_STEPS_BASE_PER_KEY, JSON_STEPS_PER_BYTE,
+    JSON_STEPS_PER_EDIT,
 };
 
 use super::{Content, Node};
@@ -98,10 +99,11 @@ impl Budget {
         }
     }
 
-    /// The budget of a command that may name any number of keys.
-    pub fn for_one_of_several(packed_len: usize) -> Budget {
+    /// The budget for one of a command's `count` documents.
+    pub fn for_one_of(count: usize, packed_len: usize) -> Budget {
+        let base = (JSON_STEPS_BASE / count as u64).max(JSON_STEPS_BASE_PER_KEY);
         let mut budget = Budget::for_document(packed_len);
-        budget.steps_max -= JSON_STEPS_BASE - JSON_STEPS_BASE_PER_KEY;
+        budget.steps_max -= JSON_STEPS_BASE - base;
         budget
     }
 
@@ -272,6 +274,7 @@ fn locate<'d>(
     let mut walk = Walk::new(root, budget);
     walk.follow(segments, root, None, &mut |budget, node, trail| {
         let (location, steps) = Trail::resolve(trail);
+        budget.steps_max += JSON_STEPS_PER_EDIT.min(steps as u64);
         budget.charge(steps)?;
         found.push(Located { node, location });
         budget.count_match()
