@@ -30,6 +30,9 @@ pub(super) fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
             }
             // Text is never escaped beyond what JSON requires.
             None if args.is(index, "noescape") => {}
+            None if is_format_option(args, index) => {
+                return Err(Error::from_static("ERR FORMAT is not supported"));
+            }
             None => paths.push((word, Path::parse(word)?)),
         }
         index += 1;
@@ -45,6 +48,15 @@ pub(super) fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
         },
     )?;
     Ok(text.map_or(Reply::Null, Reply::bulk_owned))
+}
+
+/// Whether Redis' undocumented `FORMAT` starts at `index`. It would otherwise pass for two legacy paths.
+fn is_format_option(args: Args<'_>, index: usize) -> bool {
+    let is_next = |name: &&str| index + 1 < args.len() && args.is(index + 1, name);
+    args.is(index, "format")
+        && ["string", "strings", "expand", "expand1"]
+            .iter()
+            .any(is_next)
 }
 
 /// The values to print for `path`, and their packed size.
