@@ -24,6 +24,8 @@ fn fill_both(connection: &mut Connection) {
             (_, n) => format!("APPEND {tag}text {n}{padding}"),
         });
         connection.run(&format!("XGROUP CREATE {tag}stream workers 0"));
+        let items = vec![format!("\"{padding}\""); ITEMS].join(",");
+        connection.run(&format!(r#"JSON.SET {tag}document $ {{"list":[{items}]}}"#));
         connection.run(&format!("BF.RESERVE {tag}filter 0.01 200000"));
     }
 }
@@ -47,6 +49,9 @@ fn changes(tag: &str, n: usize) -> Vec<String> {
         format!("XREADGROUP GROUP workers one COUNT 1 STREAMS {tag}stream >"),
         format!("SETRANGE {tag}text {} {n}", 200 * old),
         format!("APPEND {tag}text {n}"),
+        format!("JSON.SET {tag}document $.new{n} {n}"),
+        format!("JSON.ARRPOP {tag}document .list {old}"),
+        format!("JSON.ARRINSERT {tag}document .list 7 [{n}]"),
         format!("BF.ADD {tag}filter {n}"),
     ]
 }
@@ -62,6 +67,7 @@ fn contents(connection: &mut Connection, tag: &str) -> Vec<Value> {
         format!("XRANGE {tag}stream - +"),
         format!("XINFO GROUPS {tag}stream"),
         format!("GET {tag}text"),
+        format!("DUMP {tag}document"),
         format!("DUMP {tag}filter"),
     ];
     connection.pipeline(&reads).unwrap()
