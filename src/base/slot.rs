@@ -30,7 +30,7 @@ fn tag_of(key: &[u8]) -> &[u8] {
 
 /// The length of a *stripe*, a range of consecutive slots that is divided among all shards. Striping keeps every shard
 /// busy even if the node's Raft group serves only part of the slots.
-const STRIPE_SLOTS: usize = 512;
+pub const STRIPE_SLOTS: usize = 512;
 
 /// The shard, `0..shards`, that owns `slot` when a node has `shards` of them.
 #[inline]

@@ -37,7 +37,7 @@ pub type Block = Arc<[u64; SLOTS_PER_BLOCK]>;
 /// One database's tombstones: the version of the last key deletion in each hash slot.
 #[derive(Default)]
 pub struct Tombstones {
-    /// The version of the database's last flush or `SWAPDB`, which counts as a deletion in every slot.
+    /// The version of the last `SWAPDB` or [`Tombstones::clear`], which count as a deletion in every slot.
     last_flush_version: u64,
     /// Allocated lazily, and shared copy-on-write with a running snapshot.
     blocks: Vec<Option<Block>>,

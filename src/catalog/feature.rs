@@ -92,6 +92,10 @@ pub enum Feature {
     MovePatches,
     /// JSON documents and Bloom filters, which `RESTORE` and a source's snapshot can bring without their commands.
     ModuleTypes,
+    /// A flush counts as a deletion only in the hash slots that have keys.
+    FlushBySlot,
+    /// Version 3 of the Lua engine.
+    LuaEngine3,
 }
 
 impl Feature {
@@ -134,6 +138,8 @@ impl Feature {
             | Feature::EvictingMoves
             | Feature::MovePatches
             | Feature::ModuleTypes
+            | Feature::FlushBySlot
+            | Feature::LuaEngine3
             | Feature::ReadLease
             | Feature::ParallelConfirmation
             | Feature::SyncNotices

@@ -138,3 +138,14 @@ fn hexadecimal_floats_are_accepted_from_cluster_version_3_on() {
         assert_eq!(third.trim_matches(['"', ',']), "16", "{line}");
     }
 }
+
+#[test]
+fn a_flush_changes_the_version_of_an_absent_key_only_before_cluster_version_4() {
+    for (version, is_changed) in [(3, true), (4, false)] {
+        let mut fixture = Fixture::at_version(version);
+        run(&mut fixture, "SET other 1");
+        run(&mut fixture, "FLUSHALL");
+        let absent = fixture.keyspace.db(0).version_of(b"absent", fixture.now_ms);
+        assert_eq!(absent != 0, is_changed, "{version}");
+    }
+}

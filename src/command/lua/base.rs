@@ -3,7 +3,7 @@
 use super::budget;
 use super::buffer::Buffer;
 use super::ffi::{Function, Lua, LuaType, MULTRET};
-use super::setup::is_readonly;
+use super::readonly::is_readonly;
 
 pub const FUNCTIONS: [(&str, Function); 6] = [
     ("collectgarbage", collect_garbage),

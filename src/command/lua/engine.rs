@@ -22,6 +22,7 @@ use super::cache::{Cache, CacheKey, Compiled};
 use super::errors::{self, ScriptFailure};
 use super::ffi::{GLOBALS, Lua, MULTRET, UnprotectedError};
 use super::interface::{Input, Library, Server};
+use super::readonly::set_readonly;
 use super::run::{self, ScriptRun, with_current_run};
 use super::version::Version;
 use super::{budget, reply, setup};
@@ -324,14 +325,14 @@ fn take_snapshot(lua: Lua, arena: &mut Arena) -> Result<VmSnapshot, Error> {
 pub extern "C-unwind" fn prepare_script_call(lua: Lua) -> i32 {
     let Some(run) = run::current() else { return 0 };
     let input = run.input;
-    setup::set_readonly(lua, GLOBALS, false);
+    set_readonly(lua, GLOBALS, false);
     for (name, values) in [(c"KEYS", input.keys), (c"ARGV", input.args)] {
         reply::push_array(lua, values.iter(), false, |lua, value| {
             lua.push_bytes(value)
         });
         lua.set_field(GLOBALS, name);
     }
-    setup::set_readonly(lua, GLOBALS, true);
+    set_readonly(lua, GLOBALS, true);
     1
 }
 

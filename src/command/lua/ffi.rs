@@ -129,6 +129,7 @@ api! {
     set_metatable = lua_setmetatable(index: c_int) -> c_int;
     call = lua_call(args: c_int, results: c_int);
     pcall = lua_pcall(args: c_int, results: c_int, handler: c_int) -> c_int;
+    length = lua_objlen(index: c_int) -> usize;
     next = lua_next(table: c_int) -> c_int;
     concat = lua_concat(count: c_int);
     new_userdata = lua_newuserdata(bytes: usize) -> *mut u8;

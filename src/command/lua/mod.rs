@@ -28,6 +28,7 @@ mod number;
 mod packing;
 mod pattern;
 mod random;
+mod readonly;
 mod redis;
 mod reply;
 mod run;

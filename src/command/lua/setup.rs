@@ -5,6 +5,7 @@ use crate::net::resp::Error;
 use super::ffi::{
     Function, GLOBALS, Lua, LuaType, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
 };
+use super::readonly::{is_readonly, set_readonly};
 use super::reply::SPECIAL_FIELDS;
 use super::version::Version;
 use super::{
@@ -13,11 +14,6 @@ use super::{
 
 /// These globals read files, write to the terminal, or could run code during garbage collection.
 const REMOVED_GLOBALS: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
-
-/// The offset of the `marked` byte in Lua's C struct `Table`, after the fields `next` and `tt`. That byte holds the
-/// read-only bit, which `guard.h` calls `quorate_locked`.
-const MARKED_OFFSET: usize = 9;
-const READONLY_BIT: u8 = 0x80;
 
 /// Sets up an empty Lua state as the sandbox from which all `EVAL` scripts start, or all function libraries if
 /// `is_library`.
@@ -218,30 +214,5 @@ fn make_readonly_recursively(lua: Lua) {
     if lua.get_metatable(-1) != 0 {
         make_readonly_recursively(lua);
         lua.pop(1);
-    }
-}
-
-fn marked_byte(lua: Lua, table: i32) -> *mut u8 {
-    lua.to_pointer(table)
-        .cast_mut()
-        .cast::<u8>()
-        .wrapping_add(MARKED_OFFSET)
-}
-
-/// Whether a table is read-only. The value at `table` must be a table.
-pub fn is_readonly(lua: Lua, table: i32) -> bool {
-    // SAFETY: the value is a Lua table, which has this byte at this offset; see `guard.h`.
-    unsafe { *marked_byte(lua, table) & READONLY_BIT != 0 }
-}
-
-/// Sets or clears a table's read-only bit. The value at `table` must be a table.
-pub fn set_readonly(lua: Lua, table: i32, readonly: bool) {
-    // SAFETY: as in `is_readonly`.
-    unsafe {
-        let mark = marked_byte(lua, table);
-        match readonly {
-            true => *mark |= READONLY_BIT,
-            false => *mark &= !READONLY_BIT,
-        }
     }
 }

@@ -10,17 +10,19 @@ use crate::base::limits::{SCRIPT_COMPILE_WORK_MAX, SCRIPT_SOURCE_BYTES_MAX};
 
 const _: () = assert!(
     REDIS_VERSION_NUMBER == 0x07_04_00,
-    "scripts can read the reported Redis version: keep 7.4.0 for V2, and add a new engine version"
+    "scripts can read the reported Redis version: keep 7.4.0 for V2 and V3, and add a new engine version"
 );
 
 /// A version of the engine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Version {
     /// The limits are not configurable, and the hash of a long string covers only a sample of its bytes.
     V1,
     /// Adds the `server` alias of the `redis` table, and `os.clock`. Costs are calibrated against run times in Redis.
-    #[default]
     V2,
+    /// Adds `cjson.decode_array_with_array_mt`.
+    #[default]
+    V3,
 }
 
 /// The work units that each operation deducts from a script's budget.
@@ -50,7 +52,7 @@ impl Version {
                 coroutine: 1000,
                 skip_free_range: 0,
             },
-            Version::V2 => Costs {
+            Version::V2 | Version::V3 => Costs {
                 instruction: 5,
                 byte_cost_shifts: [5, 3],
                 allocation: 40,
@@ -64,14 +66,14 @@ impl Version {
     pub(super) fn compile_work_max(self) -> u64 {
         match self {
             Version::V1 => 200_000_000,
-            Version::V2 => SCRIPT_COMPILE_WORK_MAX,
+            Version::V2 | Version::V3 => SCRIPT_COMPILE_WORK_MAX,
         }
     }
 
     pub(super) fn source_bytes_max(self) -> usize {
         match self {
             Version::V1 => 1024 * 1024,
-            Version::V2 => SCRIPT_SOURCE_BYTES_MAX,
+            Version::V2 | Version::V3 => SCRIPT_SOURCE_BYTES_MAX,
         }
     }
 
@@ -79,7 +81,7 @@ impl Version {
     pub(super) fn redis_version(self) -> (&'static str, u32) {
         match self {
             Version::V1 => ("7.2.0", 0x07_02_00),
-            Version::V2 => (REDIS_VERSION, REDIS_VERSION_NUMBER),
+            Version::V2 | Version::V3 => (REDIS_VERSION, REDIS_VERSION_NUMBER),
         }
     }
 }

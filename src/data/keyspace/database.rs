@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 use crate::base::limits::{EXPIRE_RETRY_MS, EXPIRY_SWEEP_STEPS_PER_TICK};
 use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::base::tombstones::{Tombstones, expired_version, later_version};
 use crate::data::value::{Hash, Text, ValueVariant};
 
@@ -16,6 +17,7 @@ use super::dirty_keys::DirtyKeys;
 use super::entry::{AccessClock, Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
 use super::export::ExportState;
+use super::slot_counts::SlotCounts;
 use super::table::{Hash64, OccupiedSlot, Table};
 
 /// Keys with their values, expiries and versions.
@@ -24,6 +26,7 @@ pub struct Database {
     misses: Cell<u64>,
     seed: u64,
     pub(super) table: Table,
+    slot_counts: SlotCounts,
     /// The number of keys that have an expiry.
     volatile_keys: usize,
     /// The sum of their expiry times, in Unix ms.
@@ -55,6 +58,7 @@ impl Database {
             misses: Cell::new(0),
             seed,
             table: Table::new(seed),
+            slot_counts: SlotCounts::default(),
             volatile_keys: 0,
             expiry_ms_sum: 0,
             volatile_hashes: 0,
@@ -310,6 +314,7 @@ impl Database {
         self.export.record(hash, entry.view().key());
         self.heap_bytes += entry.view().allocated_bytes();
         let expires_at_ms = entry.view().expires_at_ms();
+        self.slot_counts.increment(slot_of(entry.view().key()));
         self.table.insert_new(hash, entry);
         self.update_expiry(hash, 0, expires_at_ms);
     }
@@ -318,6 +323,7 @@ impl Database {
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let mut entry = self.table.remove(hash, key)?;
+        self.slot_counts.decrement(slot_of(key));
         self.export.record(hash, key);
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.before_change(hash, &mut entry);
@@ -361,9 +367,25 @@ impl Database {
         self.insert(hash, entry);
     }
 
-    /// Removes every key. O(1): a large table is freed in the background, once no checkpoint reads it.
+    /// Removes every key, which counts as a deletion in every slot. O(1).
     pub(super) fn clear(&mut self, version: u64) {
         self.tombstones.clear(version);
+        self.remove_all_keys();
+    }
+
+    /// Removes every key, which counts as a deletion in those of `slots` that have keys. O(slots).
+    pub(super) fn clear_by_slot(&mut self, slots: &SlotSet, version: u64) {
+        for slot in self.slot_counts.occupied_slots() {
+            if slots.contains(slot) {
+                self.tombstones.record(slot, version);
+            }
+        }
+        self.remove_all_keys();
+    }
+
+    /// A large table is freed in the background, once no checkpoint reads it.
+    fn remove_all_keys(&mut self) {
+        self.slot_counts = SlotCounts::default();
         self.export.stop();
         self.dirty_keys.invalidate();
         (self.volatile_keys, self.expiry_ms_sum) = (0, 0);
@@ -388,7 +410,7 @@ impl Database {
         let hash = self.table.hash(key);
         let removed = self.tombstones.slot_version(slot_of(key));
         match self.table.get(hash, key) {
-            // `last_flush_version` is that of the last flush or `SWAPDB`. An entry can be older only after `SWAPDB`.
+            // `last_flush_version` is that of the last `clear` or `SWAPDB`. An entry can be older only after `SWAPDB`.
             Some(entry) if !entry.is_expired(now_ms) => {
                 entry.version().max(self.tombstones.last_flush_version())
             }

@@ -18,7 +18,7 @@ const DIGEST_ROUND: SampleRound = SampleRound {
 };
 
 impl Keyspace {
-    /// The version of the last flush of any database.
+    /// The version of the last flush of any database. Only a flush during a slot move is sure to count.
     pub fn last_flush_version(&self) -> u64 {
         let versions = self
             .databases()

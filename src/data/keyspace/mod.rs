@@ -34,6 +34,7 @@ mod read_sample;
 mod reload;
 #[cfg(test)]
 mod scan_page_tests;
+mod slot_counts;
 mod slot_loan;
 mod snapshot;
 mod table;

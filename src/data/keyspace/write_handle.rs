@@ -8,6 +8,7 @@
 use std::ops::{Deref, DerefMut, Range};
 
 use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::base::tombstones::expired_version;
 use crate::data::value::{NonStringValue, Text, Value, ValueVariant};
 
@@ -324,6 +325,12 @@ impl<'g> WriteHandle<'g> {
     /// Removes every key. O(1): a large table is freed on a background thread, once no checkpoint reads it.
     pub fn clear(&mut self) {
         self.database.clear(self.version);
+        self.sink.record_database_event(Event::Flushed, self.db);
+    }
+
+    /// Like [`WriteHandle::clear`], but an absent key keeps its version unless its slot is in `slots` and has keys.
+    pub fn clear_by_slot(&mut self, slots: &SlotSet) {
+        self.database.clear_by_slot(slots, self.version);
         self.sink.record_database_event(Event::Flushed, self.db);
     }
 }

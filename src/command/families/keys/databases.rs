@@ -2,6 +2,7 @@
 //! keys.
 
 use crate::base::limits::DATABASES;
+use crate::catalog::Feature;
 use crate::command::context::{Context, MIXED_CONSISTENCY_MODES};
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
@@ -35,9 +36,17 @@ fn check_flush_args(args: Args<'_>) -> Result<(), Error> {
 }
 
 fn clear_database(context: &mut Context<'_>, db: usize) {
-    // Clear the database even if it is empty on this shard: another shard may have keys in it, and the key versions
-    // that WATCH compares must not depend on the shard count.
-    context.write_handle_of(db).clear();
+    let catalog = context.latest_catalog();
+    // A slot move notices a flush by its version, which `clear` records for the whole database.
+    let is_moving = catalog.outgoing_move().is_some() || catalog.import().is_some();
+    if context.supports(Feature::FlushBySlot) && !is_moving {
+        // Each replica drops the keys of other groups at its own pace, so those must leave no trace.
+        let owned = catalog.owned_slots().clone();
+        context.write_handle_of(db).clear_by_slot(&owned);
+    } else {
+        // Also if it is empty on this shard: the versions that WATCH compares must not depend on the shard count.
+        context.write_handle_of(db).clear();
+    }
     let pops = context.dataset.unconfirmed_pops();
     pops.remove(|pop| usize::from(pop.info.db) == db);
 }

@@ -18,7 +18,10 @@ pub(in crate::command) fn effective_script_limits(catalog: &Catalog) -> Limits {
     }
     let limits = catalog.script_limits();
     Limits {
-        version: lua::Version::V2,
+        version: match catalog.supports(Feature::LuaEngine3) {
+            true => lua::Version::V3,
+            false => lua::Version::V2,
+        },
         work: limits.work,
         memory_bytes: limits.memory_bytes,
     }

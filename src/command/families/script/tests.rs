@@ -110,14 +110,34 @@ fn scripts_at_cluster_version_1_give_the_results_recorded_from_that_release() {
 /// Scripts can observe table addresses and the amount of work charged to them (through `os.clock`), so neither may
 /// change within a Lua engine version.
 #[test]
-fn lua_engine_version_2_gives_the_recorded_table_addresses_and_work_counts() {
+fn each_lua_engine_version_gives_the_recorded_table_addresses_and_work_counts() {
     let script =
         "local t = {} for i = 1, 1e4 do t[('k'):rep(40) .. i] = ('x'):rep(i):find('y+') or i end
         redis.call('sadd', 's', 1, 2) redis.call('sunion', 's') cjson.decode(cjson.encode(t))
         return table.concat({tostring({}), next(t), os.clock(), server.REDIS_VERSION}, ' ')";
     let pinned =
         "table: 0x1000469fc0 kkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkk4980 0.214583632 7.4.0";
-    assert_eq!(eval(&mut Fixture::new(), script), format!("$82|{pinned}|"));
+    assert_eq!(
+        eval(&mut Fixture::at_version(3), script),
+        format!("$82|{pinned}|")
+    );
+    let pinned =
+        "table: 0x1000502fc0 kkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkk4980 0.214549034 7.4.0";
+    assert_eq!(
+        eval(&mut Fixture::at_version(4), script),
+        format!("$82|{pinned}|")
+    );
+}
+
+#[test]
+fn cjson_marks_arrays_only_from_cluster_version_4() {
+    let script = "return type(cjson.decode_array_with_array_mt) .. type(cjson.new().decode_array_with_array_mt)
+        .. cjson.encode(setmetatable({}, {__is_cjson_array = true}))";
+    assert_eq!(eval(&mut Fixture::at_version(3), script), "$8|nilnil{}|");
+    assert_eq!(
+        eval(&mut Fixture::at_version(4), script),
+        "$18|functionfunction[]|"
+    );
 }
 
 /// Commands that Redis allows in a script but this server rejects, since their reply depends on the node or on the

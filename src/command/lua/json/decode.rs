@@ -2,9 +2,10 @@
 
 use crate::command::lua::buffer::Buffer;
 use crate::command::lua::ffi::Lua;
+use crate::command::lua::readonly::set_readonly;
 use crate::command::lua::{budget, number};
 
-use super::options;
+use super::{ARRAY_MARKER, options};
 
 /// The maximum nesting depth, so that recursion cannot overflow the thread's stack. It caps `decode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
@@ -19,7 +20,7 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
     }
     // Charge the script's work budget: decoding takes about 5 ns per byte.
     budget::spend(text.len() as u64);
-    let options = options(lua);
+    let options = *options(lua);
     let mut decoder = Decoder {
         lua,
         text,
@@ -27,6 +28,9 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
         depth: 0,
         depth_max: options.decode_max_depth.min(DEPTH_MAX),
         allow_invalid_numbers: options.decode_invalid_numbers,
+        array_metatable: options
+            .decode_array_with_array_mt
+            .then(|| push_array_metatable(lua)),
         scratch: Buffer::new(lua),
     };
     let token = decoder.next_token();
@@ -38,6 +42,16 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
         } => 1,
         other => decoder.fail("the end", other),
     }
+}
+
+/// Returns its stack index.
+fn push_array_metatable(lua: Lua) -> i32 {
+    lua.new_table(0, 1);
+    lua.push_bytes(ARRAY_MARKER);
+    lua.push_boolean(true);
+    lua.raw_set(-3);
+    set_readonly(lua, -1, true);
+    lua.top()
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -71,6 +85,8 @@ struct Decoder<'t> {
     depth: i32,
     depth_max: i32,
     allow_invalid_numbers: bool,
+    /// The stack index of the metatable that arrays get.
+    array_metatable: Option<i32>,
     /// The buffer for unescaping strings.
     scratch: Buffer,
 }
@@ -265,6 +281,10 @@ impl Decoder<'_> {
 
     fn parse_array(&mut self) {
         self.begin_nested_table();
+        if let Some(metatable) = self.array_metatable {
+            self.lua.push_value(metatable);
+            self.lua.set_metatable(-2);
+        }
         let mut token = self.next_token();
         if token.kind != TokenKind::ArrayEnd {
             for index in 1.. {

@@ -4,7 +4,7 @@ use crate::command::lua::buffer::Buffer;
 use crate::command::lua::ffi::{Lua, LuaType};
 use crate::command::lua::number;
 
-use super::{NonFiniteEncoding, Options, options};
+use super::{ARRAY_MARKER, NonFiniteEncoding, Options, options, supports_array_marker};
 
 /// The maximum nesting depth, so that recursion cannot overflow the thread's stack. It caps `encode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
@@ -63,21 +63,39 @@ impl Encoder {
         if depth > max || lua.check_stack(10) == 0 {
             lua.fail_owned(format!("Cannot serialise, excessive nesting ({depth})"));
         }
+        if self.is_marked_as_array() {
+            return self.put_array(lua.length(-1) as i32, depth);
+        }
         match self.array_length() {
-            length @ 1.. => {
-                self.out.put_byte(b'[');
-                for index in 1..=length {
-                    if index > 1 {
-                        self.out.put_byte(b',');
-                    }
-                    lua.raw_get_index(-1, index);
-                    self.put_value(depth);
-                    lua.pop(1);
-                }
-                self.out.put_byte(b']');
-            }
+            length @ 1.. => self.put_array(length, depth),
             _ => self.put_object(depth),
         }
+    }
+
+    fn is_marked_as_array(&self) -> bool {
+        let lua = self.lua;
+        // Every call into Lua costs work, so older engine versions must make none here.
+        if !supports_array_marker() || lua.get_metatable(-1) == 0 {
+            return false;
+        }
+        lua.push_bytes(ARRAY_MARKER);
+        lua.raw_get(-2);
+        let is_marked = lua.is_true(-1);
+        lua.pop(2);
+        is_marked
+    }
+
+    fn put_array(&mut self, length: i32, depth: i32) {
+        self.out.put_byte(b'[');
+        for index in 1..=length {
+            if index > 1 {
+                self.out.put_byte(b',');
+            }
+            self.lua.raw_get_index(-1, index);
+            self.put_value(depth);
+            self.lua.pop(1);
+        }
+        self.out.put_byte(b']');
     }
 
     /// The length of the table on top of the stack, or -1 if it must be encoded as an object.

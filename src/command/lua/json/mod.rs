@@ -7,7 +7,12 @@ mod encode;
 
 use std::ffi::CStr;
 
+use super::budget;
 use super::ffi::{Function, Lua, LuaType, upvalue_index};
+use super::version::Version;
+
+/// A table is encoded as an array, even an empty one, if this field of its metatable is true.
+const ARRAY_MARKER: &[u8] = b"__is_cjson_array";
 
 /// The options of one `cjson` table. They are stored in a userdata, which the table's functions share as an upvalue.
 #[repr(C)]
@@ -27,7 +32,14 @@ struct Options {
     encode_invalid_numbers: NonFiniteEncoding,
     /// Whether the decoder accepts `inf`, `nan` and hexadecimal numbers.
     decode_invalid_numbers: bool,
+    /// Whether decoded arrays get a metatable with [`ARRAY_MARKER`].
+    decode_array_with_array_mt: bool,
 }
+
+const _: () = assert!(
+    size_of::<Options>() == 28,
+    "scripts can observe addresses: another size needs a new engine version"
+);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -47,6 +59,7 @@ const DEFAULTS: Options = Options {
     keep_buffer: true,
     encode_invalid_numbers: NonFiniteEncoding::Error,
     decode_invalid_numbers: true,
+    decode_array_with_array_mt: false,
 };
 
 const FUNCTIONS: [(&str, Function); 10] = [
@@ -62,6 +75,10 @@ const FUNCTIONS: [(&str, Function); 10] = [
     ("new", new),
 ];
 
+fn supports_array_marker() -> bool {
+    budget::version() >= Version::V3
+}
+
 /// `cjson.new`: creates a `cjson` table with its own set of options.
 pub extern "C-unwind" fn new(lua: Lua) -> i32 {
     lua.new_table(0, 0);
@@ -69,7 +86,11 @@ pub extern "C-unwind" fn new(lua: Lua) -> i32 {
     let options = lua.new_userdata(size_of::<Options>()).cast::<Options>();
     // SAFETY: Lua allocated a block of this size, aligned for any type.
     unsafe { options.write(DEFAULTS) };
-    for (name, function) in FUNCTIONS {
+    let newer: (&str, Function) = ("decode_array_with_array_mt", decode_array_with_array_mt);
+    for (name, function) in FUNCTIONS
+        .into_iter()
+        .chain(supports_array_marker().then_some(newer))
+    {
         lua.push_bytes(name.as_bytes());
         lua.push_value(table + 1);
         lua.push_function(function, 1);
@@ -224,5 +245,11 @@ extern "C-unwind" fn encode_invalid_numbers(lua: Lua) -> i32 {
 extern "C-unwind" fn decode_invalid_numbers(lua: Lua) -> i32 {
     pad_arguments(lua, 1);
     set_boolean_option(lua, 1, &mut options(lua).decode_invalid_numbers);
+    1
+}
+
+extern "C-unwind" fn decode_array_with_array_mt(lua: Lua) -> i32 {
+    pad_arguments(lua, 1);
+    set_boolean_option(lua, 1, &mut options(lua).decode_array_with_array_mt);
     1
 }
