@@ -144,6 +144,8 @@ pub struct Client {
     pub was_unblocked_by_replicaof: bool,
     /// The connection closes once the requests received so far have their replies, but not during a transaction.
     pub closes_after_input: bool,
+    /// The connection is closing because its input is no RESP, so the rest of that is not worth waiting for.
+    pub has_sent_malformed_input: bool,
     /// The Unix time of the first `-MOVED` since this node was last the leader, if the client may be a Sentinel client.
     pub first_redirect_ms: u64,
     /// The core holds state for this client, such as subscriptions, and must be notified when it closes.
@@ -892,14 +894,14 @@ fn process_arrived_reply(
                 .and_then(|text| text.strip_suffix(b"\r\n"));
             if let Some(version) = text.and_then(parse_int) {
                 watched.version = version as u64;
-                session.watched_keys.push(watched);
+                session.watch(watched);
                 if last {
                     encode(&Reply::Ok, session.protocol, out);
                 }
             } else {
                 // The version query failed, so make `EXEC` treat the key as changed.
                 watched.version = u64::MAX;
-                session.watched_keys.push(watched);
+                session.watch(watched);
                 if last {
                     write_reply(&mut |out| out.extend_from_slice(&version), out, keeps_tags);
                 }

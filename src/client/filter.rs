@@ -9,7 +9,7 @@ use super::view::ClientView;
 /// The letters of `flags` in Redis' and Valkey's `CLIENT LIST`.
 const KNOWN_FLAGS: &str = "AbBcdeEiIMNOPrRStTuUx";
 
-/// Valkey's one client capability, `redirect`. No connection has it here.
+/// Valkey's one client capability, `redirect`.
 const KNOWN_CAPABILITIES: &str = "r";
 
 /// The options that also have a `NOT-` form.
@@ -156,7 +156,9 @@ impl Condition {
                 let flags = client.flags();
                 wanted.chars().all(|flag| flags.contains(flag))
             }
-            Condition::Capabilities(wanted) => wanted.is_empty(),
+            Condition::Capabilities(wanted) => wanted
+                .chars()
+                .all(|one| client.capabilities().contains(one)),
             Condition::AgeAtLeastS(age_s) => seconds_since(session.connected_at_ms) >= *age_s,
             Condition::IdleAtLeastS(idle_s) => seconds_since(session.last_active_ms) >= *idle_s,
         }

@@ -56,7 +56,7 @@ impl ClientView<'_> {
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={} multi={queued} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 \
              rbp=0 obl=0 oll=0 omem={} tot-mem={} events={} cmd={} user={} redir={} resp={} \
-             lib-name={} lib-ver={}\n",
+             lib-name={} lib-ver={} capa={}\n",
             session.id,
             escape::field(session.peer_address()),
             escape::field(&session.local_address),
@@ -92,7 +92,17 @@ impl ClientView<'_> {
             },
             text(&session.library_name),
             text(&session.library_version),
+            self.capabilities(),
         )
+    }
+
+    /// The `capa` field, with the same letters as Valkey.
+    pub(super) fn capabilities(&self) -> &'static str {
+        if self.session.follows_redirects {
+            "r"
+        } else {
+            ""
+        }
     }
 
     /// The `flags` field, with the same letters as Redis.
@@ -108,6 +118,7 @@ impl ClientView<'_> {
             (tracking.is_redirect_broken, 'R'),
             (tracking.mode() == TrackingMode::Broadcast, 'B'),
             (self.session.is_unix_socket, 'U'),
+            (self.session.is_readonly, 'r'),
             (self.session.is_no_evict, 'e'),
             (self.session.is_no_touch, 'T'),
         ];

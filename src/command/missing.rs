@@ -3,7 +3,7 @@
 
 /// Unsupported commands and subcommands, as `COMMAND` names them. Remove a name when you add it to the command table.
 pub(super) const UNSUPPORTED_COMMANDS: &str = "\
-    client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
+    client|import-source clusterscan cluster|addslots cluster|addslotsrange \
     cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots \
     cluster|forget cluster|getslotmigrations cluster|meet cluster|migrateslots cluster|migration \

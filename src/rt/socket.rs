@@ -35,6 +35,12 @@ pub fn listen(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
+/// Makes a TCP listener refuse connections, and resets those in its backlog. The descriptor stays open.
+pub fn stop_listening(listener: &OwnedFd) {
+    // This fails only if the socket does not listen.
+    let _ = SockRef::from(listener).shutdown(std::net::Shutdown::Read);
+}
+
 /// Accepts a connection that is in the backlog of `listener`, as a non-blocking socket. Only one thread may accept on
 /// `listener`.
 ///

@@ -79,7 +79,7 @@ impl<R: Read> AofReader<R> {
                     }
                     Ok(Decoded::Incomplete) => None,
                     Ok(_) => return Err(corrupt("a command does not end with CRLF")),
-                    Err(error) => return Err(corrupt(&error.0)),
+                    Err(error) => return Err(corrupt(&error.message)),
                 },
                 Some(_) => return Err(corrupt("expected a command")),
             };

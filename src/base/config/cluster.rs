@@ -35,6 +35,10 @@ impl Config {
         }
     }
 
+    pub fn reports_role_as_master(&self) -> bool {
+        self.show(Name::ReportedRole) == "master"
+    }
+
     /// Whether a refusal for lack of a quorum has the code `LOADING` instead of `CLUSTERDOWN`.
     pub fn reports_no_quorum_as_loading(&self) -> bool {
         self.show(Name::NoQuorumError) == "loading"

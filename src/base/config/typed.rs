@@ -458,9 +458,18 @@ impl Config {
     }
 
     pub fn consistency(&self) -> Consistency {
-        match self.value(Name::Consistency) {
+        self.consistency_value(Name::Consistency)
+    }
+
+    /// The consistency level of a connection that has sent `READONLY`.
+    pub fn readonly_consistency(&self) -> Consistency {
+        self.consistency_value(Name::ReadonlyConsistency)
+    }
+
+    fn consistency_value(&self, name: Name) -> Consistency {
+        match self.value(name) {
             Value::Consistency(level) => *level,
-            other => unreachable!("consistency is {other:?}"),
+            other => unreachable!("{name:?} is {other:?}"),
         }
     }
 

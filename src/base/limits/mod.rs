@@ -309,10 +309,10 @@ pub const ITERATION_BUDGET_NS: u64 = 2_000_000;
 pub const ITERATION_WRITES_MAX: usize = 16 * 1024;
 
 /// How long the node drains the input of a connection that it closes. Unread input would make the kernel reset the
-/// connection and discard the last reply.
+/// connection and discard the last reply. It is long enough for a client to finish sending an oversized request.
 pub const LINGER_MS: u64 = 30_000;
 
-/// The node stops draining a closing connection early, after this long without input.
+/// The node stops draining a closing connection early, after this long without input, or after malformed input.
 pub const LINGER_IDLE_MS: u64 = 2000;
 
 /// The maximum number of rejected connections per core that stay open for draining, so that their clients can read the

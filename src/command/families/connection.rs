@@ -346,4 +346,15 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "Asks for a MOVING push with another address before this node stops.",
         )
     },
+    Spec {
+        since: "8.0.0",
+        version: version::FOURTH,
+        ..spec(
+            438,
+            "client|capa",
+            -3,
+            SESSION_FLAGS.or(Flags::ALLOW_BUSY),
+            "Announces what the client can handle, such as REDIRECT errors.",
+        )
+    },
 ];

@@ -33,6 +33,7 @@ struct HandshakeState {
     user: Option<Vec<u8>>,
     durability: Option<Durability>,
     consistency: Option<Consistency>,
+    is_readonly: bool,
 }
 
 impl HandshakeState {
@@ -42,6 +43,7 @@ impl HandshakeState {
             user: session.login.name().map(<[u8]>::to_vec),
             durability: session.durability,
             consistency: session.consistency,
+            is_readonly: session.is_readonly,
         }
     }
 }

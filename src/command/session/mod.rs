@@ -11,7 +11,8 @@ mod login;
 mod maintenance;
 mod tracking;
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::net::resp::Protocol;
 
@@ -52,13 +53,20 @@ pub struct Session {
     /// `CLIENT NO-TOUCH`: reads do not update the keys' LRU or LFU clocks.
     pub is_no_touch: bool,
     pub transaction: Option<Transaction>,
-    pub watched_keys: Vec<WatchedKey>,
+    /// The version of each watched key, by database and key.
+    pub watched_keys: BTreeMap<(u8, Vec<u8>), u64>,
     /// The memory used by the watched keys, including those for which `WATCH` is still fetching the version.
     pub watched_bytes: usize,
     /// Overrides the server's durability level.
     pub durability: Option<crate::base::config::Durability>,
     /// Overrides the server's consistency level.
     pub consistency: Option<crate::base::config::Consistency>,
+    /// Set by `READONLY`: without a level of its own, the connection reads at `readonly-consistency`.
+    pub is_readonly: bool,
+    /// Set by `CLIENT CAPA redirect`. `RESET` keeps it, as in Valkey.
+    pub follows_redirects: bool,
+    /// The connection was accepted by a node that had begun to stop.
+    pub is_opened_during_shutdown: bool,
     pub role: Role,
     pub subscriptions: SubscriptionUsage,
     pub tracking: Tracking,
@@ -212,7 +220,7 @@ impl Session {
         self.transaction = None;
         self.unwatch();
         self.durability = None;
-        self.consistency = None;
+        (self.consistency, self.is_readonly) = (None, false);
         self.role = Role::Normal;
         self.subscriptions = SubscriptionUsage::default();
         self.tracking = Tracking::default();
@@ -292,10 +300,19 @@ impl Session {
         phase.is_some_and(|phase| !matches!(phase, ExecPhase::Queueing))
     }
 
+    /// Adds a key that `watched_bytes` already counts. One that is watched already keeps its first version.
+    pub fn watch(&mut self, WatchedKey { db, version, key }: WatchedKey) {
+        match self.watched_keys.entry((db, key)) {
+            Entry::Vacant(entry) => _ = entry.insert(version),
+            Entry::Occupied(entry) => self.watched_bytes -= WatchedKey::bytes_of(&entry.key().1),
+        }
+    }
+
     /// Clears and returns the watched keys.
     pub fn unwatch(&mut self) -> Vec<WatchedKey> {
         self.watched_bytes = 0;
-        std::mem::take(&mut self.watched_keys)
+        let watched = std::mem::take(&mut self.watched_keys).into_iter();
+        Vec::from_iter(watched.map(|((db, key), version)| WatchedKey { db, version, key }))
     }
 }
 

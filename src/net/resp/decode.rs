@@ -4,9 +4,39 @@ use crate::base::limits::{ARGS_MAX, BULK_BYTES_MAX, INLINE_BYTES_MAX, REQUEST_BY
 
 use super::args::Span;
 
-/// Malformed input, which closes the connection. Holds Redis' message without the `Protocol error: ` prefix.
+/// Input that closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProtocolError(pub String);
+pub struct ProtocolError {
+    /// Redis' message, without the `Protocol error: ` prefix.
+    pub message: String,
+    /// The request is well formed so far, but announces more than a limit allows.
+    pub is_oversized: bool,
+}
+
+impl ProtocolError {
+    pub fn malformed(message: impl Into<String>) -> ProtocolError {
+        ProtocolError {
+            message: message.into(),
+            is_oversized: false,
+        }
+    }
+
+    pub fn oversized(message: impl Into<String>) -> ProtocolError {
+        ProtocolError {
+            message: message.into(),
+            is_oversized: true,
+        }
+    }
+
+    /// The error for a header whose length is no number, negative or too large.
+    #[cold]
+    fn for_length(line: &[u8], message: &str) -> ProtocolError {
+        match parse_length(line) {
+            Some(1..) => ProtocolError::oversized(message),
+            _ => ProtocolError::malformed(message),
+        }
+    }
+}
 
 /// The result of decoding the start of the input.
 #[derive(Debug, PartialEq, Eq)]
@@ -133,7 +163,7 @@ impl Decoder {
         };
         let count = parse_length(line)
             .filter(|count| *count <= ARGS_MAX as i64)
-            .ok_or_else(|| ProtocolError("invalid multibulk length".into()))?;
+            .ok_or_else(|| ProtocolError::for_length(line, "invalid multibulk length"))?;
         Span::recycle(&mut self.spans);
         self.remaining_args = count.max(0) as usize;
         self.offset = next;
@@ -148,7 +178,7 @@ impl Decoder {
             None => return Ok(None),
             Some(b'$') => {}
             Some(other) => {
-                return Err(ProtocolError(format!(
+                return Err(ProtocolError::malformed(format!(
                     "expected '$', got '{}'",
                     char::from(*other)
                 )));
@@ -167,13 +197,13 @@ impl Decoder {
                 };
                 let length = parse_length(line)
                     .filter(|length| (0..=BULK_BYTES_MAX as i64).contains(length))
-                    .ok_or_else(|| ProtocolError("invalid bulk length".into()))?;
+                    .ok_or_else(|| ProtocolError::for_length(line, "invalid bulk length"))?;
                 (length as usize, next)
             }
         };
         self.offset += used;
         if self.offset + length + 2 > REQUEST_BYTES_MAX {
-            return Err(ProtocolError("too big request".into()));
+            return Err(ProtocolError::oversized("too big request"));
         }
         Ok(Some(length))
     }
@@ -191,19 +221,19 @@ impl Decoder {
             .strip_suffix(b"\r")
             .unwrap_or(&input[..newline]);
         if line.len() > INLINE_BYTES_MAX {
-            return Err(ProtocolError("too big inline request".into()));
+            return Err(ProtocolError::malformed("too big inline request"));
         }
         self.spans.clear();
         self.inline_buffer.clear();
         split_words(line, &mut self.inline_buffer, &mut self.spans)
-            .ok_or_else(|| ProtocolError("unbalanced quotes in request".into()))?;
+            .ok_or_else(|| ProtocolError::malformed("unbalanced quotes in request"))?;
         Ok(Decoded::Inline(newline + 1))
     }
 }
 
 fn check_line_length(received_bytes: usize, message: &str) -> Result<(), ProtocolError> {
     if received_bytes > INLINE_BYTES_MAX {
-        Err(ProtocolError(message.into()))
+        Err(ProtocolError::malformed(message))
     } else {
         Ok(())
     }

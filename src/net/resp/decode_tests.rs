@@ -12,7 +12,7 @@ fn decode_in_two_reads(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option
                 Ok(Decoded::Request(used)) => (rest, used),
                 Ok(Decoded::Inline(used)) => (decoder.inline_buffer(), used),
                 Ok(Decoded::Incomplete) => break,
-                Err(error) => return (found, Some(error.0)),
+                Err(error) => return (found, Some(error.message)),
             };
             let args = Args::new(buffer, decoder.spans());
             found.push(args.iter_from(0).map(<[u8]>::to_vec).collect());

@@ -18,7 +18,10 @@ use super::view::{ClusterView, MemberView};
 /// A command whose reply is built from a [`ClusterView`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterQuery {
-    Role,
+    /// `is_master`: the node reports itself as a master even if it does not lead.
+    Role {
+        is_master: bool,
+    },
     ClusterInfo,
     ClusterSlots,
     ClusterShards,
@@ -47,7 +50,7 @@ impl ClusterQuery {
     ) -> Reply<'static> {
         let shards = || ClusterShard::all(view, topology);
         match self {
-            ClusterQuery::Role => role_reply(view),
+            ClusterQuery::Role { is_master } => role_reply(view, is_master),
             ClusterQuery::ClusterInfo => Reply::Verbatim(info(view, topology)),
             ClusterQuery::ClusterSlots => slots_reply(&shards()),
             ClusterQuery::ClusterShards => Reply::Array(
@@ -123,9 +126,9 @@ fn link_state(view: &ClusterView) -> &'static str {
 }
 
 /// The reply to `ROLE`. Replication offsets are Raft log indexes.
-fn role_reply(view: &ClusterView) -> Reply<'static> {
+fn role_reply(view: &ClusterView, is_master: bool) -> Reply<'static> {
     let own_offset = Reply::Int(view.own().map_or(0, |own| replication_offset(view, own)) as i64);
-    if !view.is_leader() {
+    if !view.is_leader() && !is_master {
         let leader = view.leader_id.and_then(|id| view.member(id));
         let leader = leader.map(|leader| &leader.address);
         return Reply::Array(vec![
@@ -137,7 +140,8 @@ fn role_reply(view: &ClusterView) -> Reply<'static> {
         ]);
     }
     let followers = view.members_with_data();
-    let followers = followers.filter(|member| member.reachable && member.id != view.node_id);
+    let followers = followers
+        .filter(|member| view.is_leader() && member.reachable && member.id != view.node_id);
     let followers = followers.map(|member| {
         Reply::bulks([
             member.address.host.clone(),

@@ -116,19 +116,22 @@ fn render(query: ClusterQuery, view: &ClusterView) -> String {
 #[test]
 fn role_reply_has_redis_format() {
     assert_eq!(
-        render(ClusterQuery::Role, &leader_view()),
+        render(ClusterQuery::Role { is_master: false }, &leader_view()),
         "*3 $6 master :90 *2 *3 $8 10.0.0.2 $4 6379 $2 88 *3 $3 ::1 $4 7000 $2 80 "
     );
     assert_eq!(
-        render(ClusterQuery::Role, &follower_view()),
+        render(ClusterQuery::Role { is_master: false }, &follower_view()),
         "*5 $5 slave $8 10.0.0.1 :6379 $9 connected :87 "
     );
     assert_eq!(
-        render(ClusterQuery::Role, &leaderless_view()),
+        render(ClusterQuery::Role { is_master: false }, &leaderless_view()),
         "*5 $5 slave $0  :0 $7 connect :87 "
     );
     assert_eq!(
-        render(ClusterQuery::Role, &disconnected_view()),
+        render(
+            ClusterQuery::Role { is_master: false },
+            &disconnected_view()
+        ),
         "*5 $5 slave $8 10.0.0.1 :6379 $10 connecting :87 "
     );
 }
@@ -354,7 +357,7 @@ fn witness_is_not_advertised_to_clients() {
     view.members.pop();
     view.members[1].is_witness = true;
     for query in [
-        ClusterQuery::Role,
+        ClusterQuery::Role { is_master: false },
         ClusterQuery::ClusterSlots,
         ClusterQuery::ClusterShards,
         ClusterQuery::ClusterReplicas(Some(1)),

@@ -117,6 +117,7 @@ pub struct Engine {
 pub struct DefaultGuarantees {
     pub durability: Durability,
     pub consistency: Consistency,
+    pub readonly_consistency: Consistency,
     pub reads_by_lease: bool,
 }
 
@@ -217,6 +218,7 @@ impl DefaultGuarantees {
         DefaultGuarantees {
             durability: config.durability(),
             consistency: config.consistency(),
+            readonly_consistency: config.readonly_consistency(),
             reads_by_lease: config.reads_by_lease(),
         }
     }
@@ -419,6 +421,14 @@ impl Engine {
         self.raft.as_ref()?.groups.as_ref()
     }
 
+    /// Whether `reported-role master` is in effect. It is only on a node that takes writes whatever its Raft role.
+    pub(in crate::node) fn reports_as_master(&self) -> bool {
+        self.config.reports_role_as_master()
+            && !self.admission.redirects()
+            && !self.admission.is_witness()
+            && !self.catalog.has_active_source()
+    }
+
     /// What `HELLO` says about this node.
     pub(in crate::node) fn identity(&self) -> NodeIdentity {
         let is_leader = matches!(
@@ -427,7 +437,8 @@ impl Engine {
         );
         NodeIdentity {
             is_cluster: self.admission.redirects() || self.catalog.is_partitioned(),
-            is_replica: !is_leader || self.catalog.has_active_source(),
+            is_replica: !(is_leader || self.reports_as_master())
+                || self.catalog.has_active_source(),
             has_modules: self.catalog.supports(Feature::ModuleTypes),
         }
     }

@@ -228,9 +228,9 @@ fn watch_is_bounded_by_the_transaction_size_limit() {
     for end in ends {
         client.out.clear();
         client.session.watched_bytes = TRANSACTION_BYTES_MAX - spare_bytes;
-        for _ in 0..2 {
+        for key in ["one", "two"] {
             assert_eq!(
-                dispatch(&mut engine, &mut client, &["watch", "key"]),
+                dispatch(&mut engine, &mut client, &["watch", key]),
                 Flow::Continue
             );
         }
@@ -269,10 +269,8 @@ fn watch_is_bounded_by_the_outstanding_reply_limit() {
     assert_eq!(dispatch(&mut engine, &mut client, &words), Flow::Continue);
     assert!(client.is_full());
     complete_key_version_requests(&mut client, 1, REPLIES_OUTSTANDING_MAX as u32);
-    assert_eq!(
-        client.session.watched_keys.len(),
-        REPLIES_OUTSTANDING_MAX + 1
-    );
+    assert_eq!(client.session.watched_keys.len(), 1);
+    assert_eq!(client.session.watched_bytes, WatchedKey::bytes_of(b"key"));
     assert_eq!(client.out, b"+OK\r\n+OK\r\n");
 }
 

@@ -31,6 +31,10 @@ pub trait Frontend: Clients {
     /// Reports to health checks and the service manager that the node is about to stop. Clients are still served.
     fn announce_shutdown(&mut self) {}
 
+    /// Makes the kernel refuse new TCP connections, which fails every health check on the client ports. Open
+    /// connections are still served.
+    fn stop_listening(&mut self, _: &Ring) {}
+
     /// Stops accepting, and closes every connection whose replies are sent. Called in every iteration of a shutdown.
     /// While `is_graceful`, requests that were already received are executed first.
     fn close(&mut self, ring: &Ring, is_graceful: bool);

@@ -3,9 +3,13 @@
 //! If any connection has enabled maintenance notifications, the Raft core transfers leadership and asks which members
 //! would take clients. Each core then pushes `MOVING` to its connections. The stage ends when those have closed, or
 //! after `handoff-timeout`; without such connections it ends at once. `main_task` then drains the rest.
+//!
+//! With `handoff-address`, a client could arrive at this node again through the load balancer, and node-redis does not
+//! survive that. So the node gives the balancer half of the timeout to see the failing health checks. Then every core
+//! stops listening, which also covers a slower balancer, and only then is `MOVING` pushed.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::base::clock;
 use crate::base::limits::{
@@ -20,7 +24,7 @@ use crate::node::core::event::Event;
 use crate::node::request::maintenance::{
     Destination, can_hand_off, choose_destination, push_moving,
 };
-use crate::rt::Parker;
+use crate::rt::{Parker, Ring};
 
 use super::frontend::Frontend;
 use super::main_task::DRAIN_TIMEOUT_MS;
@@ -32,6 +36,8 @@ pub(super) struct SharedHandoff {
     needs_targets: AtomicBool,
     /// `None` until the Raft core has looked for targets.
     targets: Mutex<Option<Arc<HandoffTargets>>>,
+    /// The number of cores that still accept TCP connections.
+    listening_cores: AtomicUsize,
     /// For each core, the monotonic time from which it is done; `u64::MAX` until that is known.
     done_at_ms: Vec<AtomicU64>,
 }
@@ -42,6 +48,7 @@ impl SharedHandoff {
             is_requested: AtomicBool::new(false),
             needs_targets: AtomicBool::new(false),
             targets: Mutex::default(),
+            listening_cores: AtomicUsize::new(cores),
             done_at_ms: (0..cores).map(|_| AtomicU64::new(u64::MAX)).collect(),
         }
     }
@@ -60,6 +67,7 @@ pub struct Handoff {
     next_scan_ms: u64,
     /// When this core last had an open connection that it had notified.
     last_notified_ms: Option<u64>,
+    is_listening: bool,
     has_ended: bool,
 }
 
@@ -70,6 +78,7 @@ impl Handoff {
             started_ms: None,
             next_scan_ms: 0,
             last_notified_ms: None,
+            is_listening: true,
             has_ended: false,
         }
     }
@@ -86,6 +95,7 @@ impl Handoff {
         &mut self,
         engine: &mut Engine,
         frontend: &mut impl Frontend,
+        ring: &Ring,
         parker: &Parker,
     ) {
         let now_ms = clock::monotonic_ms();
@@ -95,6 +105,14 @@ impl Handoff {
             now_ms
         });
         let deadline_ms = started_ms + engine.config.handoff_timeout_s() * 1000;
+        if self.is_listening
+            && engine.config.handoff_address().is_some()
+            && now_ms >= started_ms.midpoint(deadline_ms)
+        {
+            self.is_listening = false;
+            frontend.stop_listening(ring);
+            self.shared.listening_cores.fetch_sub(1, Ordering::SeqCst);
+        }
         if let Some(raft) = &engine.raft
             && self.shared.needs_targets.load(Ordering::Relaxed)
             && let Some(targets) = raft.poll_handoff_targets(&engine.config, parker)
@@ -129,6 +147,8 @@ impl Handoff {
         }
         let targets = self.shared.targets.lock().clone();
         let has_sentinel_clients = engine.sentinel_clients.exist();
+        let could_return_here = engine.config.handoff_address().is_some()
+            && self.shared.listening_cores.load(Ordering::SeqCst) > 0;
         let (mut due, mut is_waiting) = (Vec::new(), false);
         clients.for_each(&mut |view| {
             let session = view.session;
@@ -143,7 +163,8 @@ impl Handoff {
                 };
                 if let Some(to) = choose_destination(session, targets, has_sentinel_clients) {
                     is_waiting = true;
-                    due.extend(is_ready_to_move(session, now_ms).then_some((view.id, to)));
+                    let is_due = !could_return_here && is_ready_to_move(session, now_ms);
+                    due.extend(is_due.then_some((view.id, to)));
                 }
             }
         });

@@ -119,7 +119,8 @@ impl<F: Frontend> CoreTask<F> {
                 }
             } else if unlikely(core.handoff.is_in_progress()) {
                 let (engine, frontend) = (&mut core.engine, &mut core.frontend);
-                core.handoff.poll(engine, frontend, &core.parker);
+                core.handoff
+                    .poll(engine, frontend, &core.ring, &core.parker);
             }
             let sleep_max = core.engine.sleep_duration(iteration.until_tick);
             io.completions

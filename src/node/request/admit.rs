@@ -155,7 +155,7 @@ impl Engine {
         if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
-        if let Some(reason) = self.witness_error(spec, args) {
+        if let Some(reason) = self.witness_error(client, spec, args) {
             return Err(self.refuse(client, reason));
         }
         if let Some(error) = self.version_error(spec) {
@@ -260,14 +260,24 @@ impl Engine {
 
     /// Whether `CLIENT PAUSE WRITE` holds a command back.
     pub(super) fn is_pausable(&self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.is_publish_command() || spec.writes() && !declares_no_writes(&self.catalog, spec, args)
+        match spec.name {
+            // In Redis it may store its estimate in the key.
+            "pfcount" => true,
+            // The script cache is replicated here, but is no data, and a reader needs it for `EVALSHA`.
+            "script|load" | "script|flush" => false,
+            _ => {
+                spec.is_publish_command()
+                    || spec.writes() && !declares_no_writes(&self.catalog, spec, args)
+            }
+        }
     }
 
     /// The error for a command that needs a newer cluster version.
     pub(super) fn version_error(&self, spec: &Spec) -> Option<Error> {
         let version = self.catalog.version();
-        // Clients send this one once, in their handshake, perhaps before the node knows the version. It is not logged.
-        let is_refused = spec.version > version && spec.name != "client|maint_notifications";
+        // Clients send these once, in their handshake, perhaps before the node knows the version. They are not logged.
+        let is_refused = spec.version > version
+            && !matches!(spec.name, "client|capa" | "client|maint_notifications");
         is_refused.then(|| version_too_low_error(spec.name, spec.version, version))
     }
 
@@ -301,9 +311,9 @@ impl Engine {
             return None;
         }
         let leader = self.status.leader_address.as_ref()?;
-        if spec.route == Route::Session
-            || (spec.route == Route::Read && self.allows_local_reads(client))
-        {
+        // A `READONLY` connection has chosen this follower for its reads, whatever their level.
+        let reads_here = || client.session.is_readonly || self.allows_local_reads(client);
+        if spec.route == Route::Session || (spec.route == Route::Read && reads_here()) {
             return None;
         }
         let slot = self.first_slot(spec, args)?;
@@ -320,23 +330,24 @@ impl Engine {
     }
 
     /// A witness's error for a command that needs replicated data.
-    fn witness_error(&self, spec: &Spec, args: Args<'_>) -> Option<Unavailable> {
+    fn witness_error(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Failure> {
         let needs_data = spec.route != Route::Session || !matches!(spec.keys, Keys::None);
         if !self.admission.is_witness() || !needs_data {
             return None;
         }
         let reason = Unavailable::Witness.message();
-        Some(
-            match (&self.status.leader_address, self.first_slot(spec, args)) {
-                (Some(leader), Some(slot)) => Unavailable::moved(slot, leader),
-                (Some(leader), None) => {
-                    ErrorCode::ClusterDown.with(format!("{reason}: ask {leader}"))
-                }
-                (None, _) => {
-                    ErrorCode::ClusterDown.with(format!("{reason}, and no leader is known"))
-                }
-            },
-        )
+        let error = match (&self.status.leader_address, self.first_slot(spec, args)) {
+            // Valkey sends this only outside of cluster mode.
+            (Some(leader), _)
+                if client.session.follows_redirects && !self.identity().is_cluster =>
+            {
+                return Some(Error::new(format!("REDIRECT {leader}")).into());
+            }
+            (Some(leader), Some(slot)) => Unavailable::moved(slot, leader),
+            (Some(leader), None) => ErrorCode::ClusterDown.with(format!("{reason}: ask {leader}")),
+            (None, _) => ErrorCode::ClusterDown.with(format!("{reason}, and no leader is known")),
+        };
+        Some(error.into())
     }
 
     /// Closes a connection that sent HTTP, without a reply. A web page can make a browser send Redis commands in an

@@ -50,6 +50,12 @@ pub(super) const HANDLERS: SessionHandlers = &[
         let set = set_info(client, request.args);
         reply_now(client, set.map(|()| Reply::Ok))
     }),
+    // As in Valkey, unknown capabilities are ignored, so that clients can announce newer ones.
+    ("client|capa", |_, client, request| {
+        let args = request.args;
+        client.session.follows_redirects |= (2..args.len()).any(|index| args.is(index, "redirect"));
+        reply_now(client, Ok(Reply::Ok))
+    }),
     ("client|no-evict", |_, client, request| {
         let set = parse_switch(request.args).map(|is_on| client.session.is_no_evict = is_on);
         reply_now(client, set.map(|()| Reply::Ok))
@@ -144,8 +150,7 @@ fn durability(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
 fn consistency(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     if args.len() == 2 {
-        let level = client.session.consistency;
-        let level = level.unwrap_or(engine.default_guarantees.consistency);
+        let level = engine.consistency_of(client);
         return reply_now(client, Ok(Reply::bulk_owned(level.to_string())));
     }
     match parse_consistency(args.skip(2)) {

@@ -125,7 +125,9 @@ fn role(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         true => (CoreRequest::Report, Continuation::ReplicaRole),
         false => (
             CoreRequest::Cluster,
-            Continuation::Cluster(ClusterQuery::Role),
+            Continuation::Cluster(ClusterQuery::Role {
+                is_master: engine.reports_as_master(),
+            }),
         ),
     };
     engine.query_raft_core(client, request.id, core_request, continuation)

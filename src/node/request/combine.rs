@@ -237,6 +237,12 @@ impl Engine {
                 snapshot.keyspace_error = Some(error.to_string());
             }
         }
+        // Only the role changes: the fields about the leader stay true, and the tools read those.
+        if let Some((_, role)) = snapshot.replication.first_mut()
+            && self.reports_as_master()
+        {
+            *role = "master".into();
+        }
         Reply::Verbatim(metrics::render_info(sections, &snapshot))
     }
 
@@ -250,7 +256,10 @@ impl Engine {
             Some(source) if source.is_active() && view.is_leader() => {
                 replica_role_reply(source, report.source_link.as_ref())
             }
-            _ => ClusterQuery::Role.reply(view, &report.topology, &self.status, clock::now_ms()),
+            _ => ClusterQuery::Role {
+                is_master: self.reports_as_master(),
+            }
+            .reply(view, &report.topology, &self.status, clock::now_ms()),
         })
     }
 

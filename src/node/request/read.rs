@@ -214,11 +214,12 @@ impl Engine {
         self.status.raft.role == RaftRole::Standalone || self.is_fresh_enough(client)
     }
 
-    fn consistency_of(&self, client: &Client) -> Consistency {
-        client
-            .session
-            .consistency
-            .unwrap_or(self.default_guarantees.consistency)
+    pub(super) fn consistency_of(&self, client: &Client) -> Consistency {
+        let default = match client.session.is_readonly {
+            true => self.default_guarantees.readonly_consistency,
+            false => self.default_guarantees.consistency,
+        };
+        client.session.consistency.unwrap_or(default)
     }
 
     #[cold]

@@ -1,6 +1,6 @@
 //! Commands that need only the connection's session: `HELLO`, `PING`, `SELECT`, `WITH` and others.
 
-use crate::base::config::Consistency;
+use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::session::{HelloArgs, Role};
 use crate::command::{parse_with_prefix, resolve};
@@ -40,15 +40,8 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
     }),
     ("with", run_with_overrides),
-    // As in Redis, READONLY opts in to stale reads from a follower.
-    ("readonly", |_, client, _| {
-        client.session.consistency = Some(Consistency::Stale);
-        reply_now(client, Ok(Reply::Ok))
-    }),
-    ("readwrite", |_, client, _| {
-        client.session.consistency = None;
-        reply_now(client, Ok(Reply::Ok))
-    }),
+    ("readonly", |_, client, _| set_readonly(client, true)),
+    ("readwrite", |_, client, _| set_readonly(client, false)),
 ];
 
 const HELLO_NOAUTH: Error = Error::from_static(
@@ -112,8 +105,19 @@ fn run_with_overrides(engine: &mut Engine, client: &mut Client, request: Request
     flow
 }
 
+/// `READONLY` and `READWRITE`. Both replace the level that `CLIENT CONSISTENCY` has set.
+fn set_readonly(client: &mut Client, is_readonly: bool) -> Flow {
+    (client.session.consistency, client.session.is_readonly) = (None, is_readonly);
+    reply_now(client, Ok(Reply::Ok))
+}
+
 /// `PING [message]`
-fn ping(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+fn ping(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let session = &client.session;
+    // This is a load balancer's health check. Older connections may be an application's, and keep working.
+    if session.is_opened_during_shutdown && session.transaction.is_none() {
+        return engine.refuse(client, Unavailable::Stopping);
+    }
     match request.args.try_get(1) {
         _ if request.args.len() > 2 => client.reply_error(Error::arity("ping")),
         _ if client.session.role == Role::Subscriber

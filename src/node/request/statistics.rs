@@ -111,9 +111,9 @@ impl Engine {
         }
         clients.for_each(&mut |view| {
             report.client_count += 1;
-            let watched = view.session.watched_keys.iter();
+            let watched = view.session.watched_keys.keys();
             report.watching_clients += usize::from(watched.len() > 0);
-            let hashes = watched.map(|one| xxh3_64_with_seed(&one.key, one.db.into()));
+            let hashes = watched.map(|(db, key)| xxh3_64_with_seed(key, (*db).into()));
             report.watched_keys.extend(hashes);
             report.blocked_clients += usize::from(view.is_blocked);
             *match view.session.role {

@@ -353,8 +353,8 @@ impl Engine {
     /// The slot or Raft group in which a connection's transaction must run, given its queued commands and watched keys.
     fn placement_of_transaction(&self, client: &Client) -> Placement {
         let queued = client.session.transaction.as_ref().map(|one| one.placement);
-        let watched = client.session.watched_keys.iter();
-        let watched = watched.map(|one| Placement::Slot(slot_of(&one.key)));
+        let watched = client.session.watched_keys.keys();
+        let watched = watched.map(|(_, key)| Placement::Slot(slot_of(key)));
         watched.fold(queued.unwrap_or_default(), Placement::combine_independent)
     }
 

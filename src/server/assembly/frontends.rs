@@ -207,6 +207,10 @@ impl Frontend for Frontends {
         }
     }
 
+    fn stop_listening(&mut self, ring: &Ring) {
+        self.connections.stop_listening(ring);
+    }
+
     fn close(&mut self, ring: &Ring, is_graceful: bool) {
         self.connections.close(ring, is_graceful);
         self.calls.close(ring, is_graceful);

@@ -40,6 +40,7 @@ const SESSION_COMMANDS: &[&str] = &[
     "reset",
     "readonly",
     "readwrite",
+    "client|capa",
     "client|consistency",
     "client|durability",
     "client|setname",

@@ -39,6 +39,7 @@ impl Connections {
     /// Submits an accept operation for the listener with index `token`, unless the server is closing.
     pub(super) fn accept(&mut self, ring: &Ring, token: u64) {
         if let Some(listener) = self.listeners.get(token as usize)
+            && listener.is_listening
             && !self.is_closing
         {
             ring.accept(listener.as_raw_fd(), token);
@@ -65,6 +66,11 @@ impl Connections {
             Ok(())
         });
         match admitted {
+            Err(_)
+                if self
+                    .listeners
+                    .get(token as usize)
+                    .is_some_and(|listener| !listener.is_listening) => {}
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                 if !self.is_closing && !std::mem::replace(&mut self.accept_failed, true) {
                     tracing::warn!("accept: {error}; connections wait until descriptors free up");
@@ -145,6 +151,26 @@ impl Connections {
         self.after_receive(ring, id, true);
     }
 
+    /// Counts a new connection as a client, or returns the error that rejects it.
+    fn try_admit(&self, socket: &Socket) -> Result<(), &'static [u8]> {
+        if self.limits.protected_mode
+            && self.is_default_user_nopass != Some(false)
+            && socket
+                .peer_address()
+                .is_some_and(|peer| !peer.ip().is_loopback())
+        {
+            return Err(self
+                .is_default_user_nopass
+                .map_or(USERS_UNKNOWN_REPLY, |_| PROTECTED_MODE_REPLY));
+        }
+        if self.count >= CORE_CONNECTIONS_MAX
+            || !self.shared.try_add_client(self.limits.clients_max)
+        {
+            return Err(MAXCLIENTS_REPLY);
+        }
+        Ok(())
+    }
+
     /// Registers a new connection and returns its id, or `None` if it was closed at once.
     fn register(&mut self, ring: &Ring, handoff: Handoff, now_ms: u64) -> Option<u64> {
         let (socket, mut session, path) = match handoff {
@@ -159,23 +185,7 @@ impl Connections {
             .descriptor_budget
             .is_below_reserve(socket.as_raw_fd(), reserved);
         let socket = Socket::from_accepted(socket, self.limits.keepalive_s);
-        let rejection = if self.limits.protected_mode
-            && self.is_default_user_nopass != Some(false)
-            && socket
-                .peer_address()
-                .is_some_and(|peer| !peer.ip().is_loopback())
-        {
-            Some(
-                self.is_default_user_nopass
-                    .map_or(USERS_UNKNOWN_REPLY, |_| PROTECTED_MODE_REPLY),
-            )
-        } else if self.count >= CORE_CONNECTIONS_MAX
-            || !self.shared.try_add_client(self.limits.clients_max)
-        {
-            Some(MAXCLIENTS_REPLY)
-        } else {
-            None
-        };
+        let rejection = self.try_admit(&socket).err();
         if let Some(text) = rejection {
             self.counters.connections_rejected += 1;
             if self.rejected_or_lingering_count == LINGERING_REJECTED_CONNECTIONS_MAX || !may_linger
@@ -204,6 +214,7 @@ impl Connections {
             address: format_address(socket.peer_address()),
             local_address: format_address(socket.local_address()),
             is_unix_socket: path.is_some(),
+            is_opened_during_shutdown: self.is_shutdown_announced && path.is_none(),
             link: match (&session, &path) {
                 (Some(_), _) => Link::Tls,
                 (None, None) => Link::Tcp,

@@ -40,8 +40,12 @@ impl Connections {
                 Phase::Draining
                     if connection.may_be_sending && !connection.peer_closed && may_linger =>
                 {
+                    let linger_ms = match connection.client.has_sent_malformed_input {
+                        true => LINGER_IDLE_MS,
+                        false => LINGER_MS,
+                    };
                     connection.phase = Phase::Lingering {
-                        until_ms: now_ms + LINGER_MS,
+                        until_ms: now_ms + linger_ms,
                         idle_until_ms: now_ms + idle_ms,
                     };
                     connection.transport.send_close_notify();

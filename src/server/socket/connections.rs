@@ -70,6 +70,8 @@ pub struct Connections {
     pub(super) is_default_user_nopass: Option<bool>,
     pub(super) is_open: bool,
     pub(super) is_closing: bool,
+    /// The node is about to stop, but still serves its clients.
+    pub(super) is_shutdown_announced: bool,
     /// Shutdown started in this iteration. One more iteration must run, to pick up requests that the kernel has already
     /// received.
     pub(super) needs_final_poll: bool,
@@ -142,6 +144,7 @@ impl Connections {
             is_default_user_nopass: None,
             is_open: false,
             is_closing: false,
+            is_shutdown_announced: false,
             needs_final_poll: false,
             listeners_to_retry: Vec::new(),
             accept_failed: false,

@@ -294,7 +294,16 @@ impl Frontend for Connections {
         self.next_sweep_index = if end == len { 0 } else { end };
     }
 
+    fn stop_listening(&mut self, ring: &Ring) {
+        for (index, listener) in self.listeners.iter_mut().enumerate() {
+            if listener.stop_listening() {
+                ring.cancel_accept(listener.as_raw_fd(), index as u64);
+            }
+        }
+    }
+
     fn announce_shutdown(&mut self) {
+        self.is_shutdown_announced = true;
         if let Some(service) = &self.service {
             service.stopping();
         }

@@ -14,6 +14,7 @@ use super::handoff::HandoffQueue;
 pub struct Listener {
     socket: OwnedFd,
     pub(super) kind: ListenerKind,
+    pub(super) is_listening: bool,
 }
 
 /// How a listener's connections reach the core (event-loop thread) that serves them.
@@ -63,10 +64,21 @@ impl Listener {
         socket::accept_queued(&self.socket)
     }
 
+    /// Returns whether this has stopped it. A Unix socket keeps listening: it is behind no load balancer.
+    pub(super) fn stop_listening(&mut self) -> bool {
+        let stops = self.is_listening && !matches!(self.kind, ListenerKind::Unix(_));
+        if stops {
+            self.is_listening = false;
+            socket::stop_listening(&self.socket);
+        }
+        stops
+    }
+
     pub(super) fn plain(socket: impl Into<OwnedFd>) -> Listener {
         Listener {
             socket: socket.into(),
             kind: ListenerKind::Plain,
+            is_listening: true,
         }
     }
 
@@ -74,6 +86,7 @@ impl Listener {
         Listener {
             socket: socket.into(),
             kind: ListenerKind::Tls(handshakes),
+            is_listening: true,
         }
     }
 
@@ -87,6 +100,7 @@ impl Listener {
                 cores,
                 last_core: 0,
             }),
+            is_listening: true,
         }
     }
 }

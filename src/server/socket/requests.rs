@@ -56,7 +56,7 @@ fn check_unauthenticated_limits(
     };
     engine
         .is_unauthenticated(client)
-        .then(|| ProtocolError(message.into()))
+        .then(|| ProtocolError::oversized(message))
 }
 
 /// Decodes and dispatches the requests of one connection.
@@ -127,7 +127,8 @@ impl RequestReader {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    let text = format!("ERR Protocol error: {}", error.0);
+                    let text = format!("ERR Protocol error: {}", error.message);
+                    client.has_sent_malformed_input = !error.is_oversized;
                     client.reply(&Reply::Error(Error::new(text)));
                     return (bytes.len(), Flow::Close);
                 }

@@ -44,8 +44,9 @@ pub fn check_replication_source(source: &Info, target: &Info) -> Result<(), Refu
             ));
         }
     }
-    if source.text("role") != "master" {
-        let (host, port) = (source.text("master_host"), source.text("master_port"));
+    // Not by `role`, which `reported-role` can change.
+    let (host, port) = (source.text("master_host"), source.text("master_port"));
+    if !port.is_empty() {
         return permanent(format!(
             "the source is a replica, and pausing it stops no writes: name its master, {host}:{port}"
         ));
@@ -141,6 +142,20 @@ pub fn sent_only_pings(before: u64, after: u64, elapsed: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_source_that_follows_is_refused_whatever_role_it_reports() {
+        let target = Info("quorate_source_phase:following\nquorate_source_replid:a\n".into());
+        let check = |fields: &str| {
+            check_replication_source(&Info(format!("{fields}master_replid:a\n")), &target)
+        };
+        assert_eq!(check("role:master\n"), Ok(()));
+        for role in ["master", "slave"] {
+            let refusal =
+                check(&format!("role:{role}\nmaster_host:h\nmaster_port:1\n")).unwrap_err();
+            assert!(refusal.into_message().ends_with("name its master, h:1"));
+        }
+    }
 
     #[test]
     fn sent_only_pings_allows_at_most_one_ping_per_second() {

@@ -8,28 +8,48 @@ use crate::kit::{ChildProgram, Cluster, ok};
 use super::{python, repository_root, timed_command};
 
 /// The scripts that increment counters.
-pub(super) struct Writers([ChildProgram; 2]);
+pub(super) struct Writers(Vec<ChildProgram>);
+
+/// Starts a script of `current/` in the cluster's network.
+pub(super) fn start_script(
+    cluster: &Cluster,
+    script: &str,
+    mode: &str,
+    addresses: &[String],
+) -> ChildProgram {
+    let root = repository_root();
+    let mut command = match script.ends_with(".py") {
+        true => timed_command(&python()),
+        false => timed_command(Path::new("node")),
+    };
+    command.arg(root.join("tests/it/clients/current").join(script));
+    command.arg(mode).args(addresses);
+    command.env("PYTHONPATH", root.join(".cache/redis-py"));
+    cluster.set_namespace(0, &mut command);
+    ChildProgram::start(command)
+}
 
 impl Writers {
+    pub(super) const SCRIPTS: [&str; 2] = ["writers.py", "writers.js"];
+
     /// `mode` is `plain`, for one client of each library per node, or `sentinel`.
     fn start(cluster: &Cluster, mode: &str) -> Writers {
         Writers::start_on(cluster, mode, &Vec::from_iter(0..cluster.node_count()))
     }
 
     pub(super) fn start_on(cluster: &Cluster, mode: &str, nodes: &[usize]) -> Writers {
-        let start = |(interpreter, script): (&Path, &str)| {
-            let root = repository_root();
-            let mut command = timed_command(interpreter);
-            command.arg(root.join("tests/it/clients/current").join(script));
-            command.arg(mode);
-            command.args(nodes.iter().map(|node| cluster.address(*node)));
-            command.env("PYTHONPATH", root.join(".cache/redis-py"));
-            cluster.set_namespace(0, &mut command);
-            ChildProgram::start(command)
-        };
-        let python = python();
-        let scripts = [(&*python, "writers.py"), (Path::new("node"), "writers.js")];
-        let mut writers = Writers(scripts.map(start));
+        let addresses = Vec::from_iter(nodes.iter().map(|node| cluster.address(*node)));
+        Writers::start_scripts(cluster, &Writers::SCRIPTS, mode, &addresses)
+    }
+
+    pub(super) fn start_scripts(
+        cluster: &Cluster,
+        scripts: &[&str],
+        mode: &str,
+        addresses: &[String],
+    ) -> Writers {
+        let start = |script: &&str| start_script(cluster, script, mode, addresses);
+        let mut writers = Writers(scripts.iter().map(start).collect());
         for script in &mut writers.0 {
             assert_eq!(script.read_line(), "running");
         }

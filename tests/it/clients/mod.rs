@@ -4,10 +4,12 @@
 //! other clients are Debian packages. A missing client fails its test. `current/` pins newer releases than the
 //! applications in `apps/` accept; its Python packages, and redis-py's own tests, are installed into `.cache/redis-py`.
 
+mod balancer;
 mod benchmark;
 mod cluster;
 mod command_line;
 mod failover;
+mod glide;
 mod handoff;
 mod json_and_bloom;
 mod redis_rs;

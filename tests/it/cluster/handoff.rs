@@ -3,13 +3,13 @@
 //!
 //! The nodes here have the longest `handoff-timeout`, so a handoff that does not end early fails its test by a timeout.
 
-use std::net::Shutdown;
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use crate::api::http::HttpClient;
 use crate::kit::{
-    Certificates, Cluster, Connection, Server, TlsConnection, Value, bulk, command, eventually,
-    free_port, integer, ok,
+    Certificates, Cluster, Connection, Server, TEST_TIMEOUT, TlsConnection, Value, bulk, command,
+    eventually, free_port, integer, ok,
 };
 
 const LONGEST_HANDOFF: [&str; 2] = ["--handoff-timeout", "60"];
@@ -18,7 +18,7 @@ const NOTIFICATIONS_ON: &str = "CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-ty
 
 /// Connects with RESP3, enables notifications, and then runs `lines`.
 fn connect_with_notifications(cluster: &Cluster, node: usize, lines: &[&str]) -> Connection {
-    let mut connection = cluster.connect(node);
+    let mut connection = cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
     for line in ["HELLO 3", NOTIFICATIONS_ON].iter().chain(lines) {
         let reply = connection.run(line);
         assert!(!reply.is_error(""), "{line}: {reply:?}");
@@ -89,6 +89,10 @@ fn a_stopping_leader_serves_until_its_notified_clients_have_left() {
     assert!(others.contains(&read_moving(&mut blocked)));
     assert_eq!(http.request("GET /readyz").status, 503);
     assert_eq!(http.request("GET /healthz").status, 200);
+    let mut late = cluster.endpoint(node).open(TEST_TIMEOUT).unwrap();
+    assert!(late.run("PING").is_error("SHUTDOWN"));
+    assert_eq!(late.run("EXISTS q"), integer(0));
+    assert_eq!(plain.run("PING").text(), "PONG");
     assert_eq!(plain.run("RPUSH q x"), integer(1));
     assert_eq!(blocked.reply().unwrap().elements()[1], bulk("x"));
     assert_eq!(in_transaction.run("INCR k").text(), "QUEUED");
@@ -135,7 +139,7 @@ fn a_client_that_does_not_move_gets_a_reply_to_every_write_that_has_run() {
     let (leader, node) = (cluster.leader(), cluster.follower());
     let mut connection = connect_with_notifications(&cluster, node, &[]);
     let writer = connection.stream().try_clone().unwrap();
-    let mut writer = Connection::from_stream(writer, crate::kit::TEST_TIMEOUT).unwrap();
+    let mut writer = Connection::from_stream(writer, TEST_TIMEOUT).unwrap();
     let writing = std::thread::spawn(move || {
         while writer.send(&command(&["INCR", "n"])).is_ok() {
             std::thread::sleep(Duration::from_millis(1));
@@ -196,15 +200,18 @@ fn a_standalone_node_accepts_the_command_and_stops_without_a_handoff() {
     assert_eq!(client.read_to_end(), b"");
 }
 
-/// The test's certificate is valid for `localhost`.
+/// The test's certificate is valid for `localhost`. The ports close first, so that no balancer sends a client back.
 #[test]
 fn a_tls_client_is_sent_to_the_tls_port_of_a_host_that_the_certificate_names() {
     let certificates = Certificates::new();
     for (host, is_named) in [("localhost", true), ("balancer", false)] {
         let tls_port = free_port();
         let args = certificates.server_args(tls_port);
-        let args = args.iter().map(String::as_str).chain(LONGEST_HANDOFF);
-        let mut server = Server::start(&Vec::from_iter(args));
+        let args = args
+            .iter()
+            .map(String::as_str)
+            .chain(["--handoff-timeout", "6"]);
+        let mut server = Server::with_cores(4, &Vec::from_iter(args));
         let (mut plain, address) = (server.client(), format!("{host}:{}", server.port()));
         assert_eq!(
             plain.run(&format!("CONFIG SET handoff-address {address}")),
@@ -218,6 +225,11 @@ fn a_tls_client_is_sent_to_the_tls_port_of_a_host_that_the_certificate_names() {
 
         assert!(server.client().try_send(command(&["SHUTDOWN"])));
         assert_eq!(plain.reply().elements()[3], bulk(address));
+        for port in [server.port(), tls_port] {
+            let refusal = TcpStream::connect(("127.0.0.1", port)).unwrap_err();
+            assert_eq!(refusal.kind(), std::io::ErrorKind::ConnectionRefused);
+        }
+        assert_eq!(plain.run("INCR n"), integer(1));
         drop(plain);
         let push = Vec::from_iter(std::iter::from_fn(|| tls.read_line()).take(7));
         let expected = is_named.then(|| format!("{host}:{tls_port}"));

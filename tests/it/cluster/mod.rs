@@ -5,6 +5,7 @@
 //! - `unauthenticated`: which peers are rejected, and what both sides log.
 //! - `commands`: every node accepts every command.
 //! - `reads`: linearizable reads under a lease, and with five voters.
+//! - `replica_settings`: `readonly-consistency` and `reported-role`.
 //! - `blocking`: blocking commands on any node.
 //! - `pubsub`: a message published on one node is delivered on all.
 //! - `script_pubsub`, `pubsub_gaps`: publishing from scripts; no subscriber silently misses a message.
@@ -75,6 +76,7 @@ mod reads;
 mod reboots;
 mod recover;
 pub mod registers;
+mod replica_settings;
 mod roles;
 mod rolling_restart;
 mod script_pubsub;

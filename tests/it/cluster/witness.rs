@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::appends::{self, AppendHistory};
 use super::client::WorkloadRun;
+use super::replica_settings::{REPLICA, reported_roles};
 use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, eventually, ok};
 
 /// The witness's node number. It has the first address, so the bootstrap must choose another node as the first leader.
@@ -165,6 +166,15 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
         let refused = witness.run(line);
         assert!(refused.is_error(prefix), "{line}: {refused:?}");
     }
+    let mut capable = cluster.connect(WITNESS);
+    assert_eq!(capable.run("CLIENT CAPA redirect"), ok());
+    let redirect = Value::Error(format!("REDIRECT {}", cluster.address(leader)));
+    assert_eq!(
+        [capable.run("GET a"), capable.run("DBSIZE")],
+        [redirect.clone(), redirect]
+    );
+    assert_eq!(witness.run("CONFIG SET reported-role master"), ok());
+    assert_eq!(reported_roles(&mut witness), REPLICA);
     assert_eq!(witness.run("RAFT STATE").text(), "witness");
     let mut connection = cluster.connect(leader);
     assert_eq!(connection.run("SET a 1"), ok());

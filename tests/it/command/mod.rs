@@ -19,3 +19,4 @@ mod streams;
 mod time_limits;
 mod transactions;
 mod user_text;
+mod watch;

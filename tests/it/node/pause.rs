@@ -217,3 +217,31 @@ fn a_cancelled_bgsave_is_no_failure_and_the_next_checkpoint_is_complete() {
             .expect(&[("DBSIZE", ":200001"), ("GET rounds", &rounds.to_string())]);
     });
 }
+
+#[test]
+fn client_pause_write_holds_pfcount_but_not_the_script_cache() {
+    for_each_core_count(|server| {
+        let (mut control, mut counter) = (server.client(), server.client());
+        assert_eq!(
+            control.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE")),
+            ok()
+        );
+        counter.send("PFCOUNT visitors\r\n");
+        eventually("a blocked client", || {
+            blocked_client_count(&mut control) == "1"
+        });
+        let sha = control
+            .call(&["SCRIPT", "LOAD", "#!lua flags=no-writes\nreturn 2"])
+            .text();
+        let evalsha = format!("EVALSHA {sha} 0");
+        assert_eq!(control.run(&evalsha), integer(2));
+        control.expect(&[
+            ("MULTI", "OK"),
+            ("SCRIPT FLUSH", "QUEUED"),
+            ("EXEC", "[OK]"),
+        ]);
+        assert_eq!(control.run("CLIENT UNPAUSE"), ok());
+        assert_eq!(counter.reply(), integer(0));
+        assert!(control.run(&evalsha).is_error("NOSCRIPT"));
+    });
+}

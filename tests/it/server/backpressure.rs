@@ -153,6 +153,33 @@ fn the_number_of_sockets_lingering_after_protocol_errors_is_bounded() {
     });
 }
 
+/// A client that keeps sending is cut off after malformed input, but may finish an oversized request.
+#[test]
+fn only_an_oversized_request_is_drained_for_long() {
+    let server = Server::start(&[]);
+    let mut oversized = server.client();
+    oversized.send(b"*1\r\n$600000000\r\n");
+    let junk = [b'x'; 16 * 1024];
+    let starts: [&[u8]; 4] = [b"\0", b"*\0", b"*1\r\n$\0", b"*1\r\n$-2\r\n"];
+    let mut malformed = Vec::from(starts.map(|start| {
+        let mut client = server.client();
+        client.send(start);
+        client
+    }));
+    // The oversized one began first, so it would be closed first if all had the same limit.
+    eventually("the malformed connections are closed", || {
+        assert!(oversized.try_send(junk));
+        malformed.retain_mut(|client| client.try_send(junk));
+        malformed.is_empty()
+    });
+    assert!(oversized.try_send(junk));
+    assert!(
+        oversized
+            .reply()
+            .is_error("ERR Protocol error: invalid bulk length")
+    );
+}
+
 /// The error arrives even if the client has sent a request that the server never reads.
 #[test]
 fn a_client_rejected_by_maxclients_receives_the_error() {

@@ -10,8 +10,8 @@ fn connect_three(port: u16) -> ([TestClient; 3], [i64; 3]) {
         .map(|client| client.run("CLIENT ID").int());
     let setups = [
         "CLIENT SETNAME a; SELECT 3; CLIENT SETINFO LIB-NAME x; CLIENT SETINFO LIB-VER 1; CLIENT NO-EVICT on",
-        "CLIENT SETNAME b; ACL SETUSER u on nopass +@all &*; AUTH u p; SUBSCRIBE c",
-        "CLIENT SETNAME c; CLIENT NO-EVICT on; CLIENT NO-TOUCH on; CLIENT SETINFO LIB-NAME x",
+        "CLIENT SETNAME b; READONLY; CLIENT CAPA unknown REDIRECT; ACL SETUSER u on nopass +@all &*; AUTH u p; SUBSCRIBE c",
+        "CLIENT SETNAME c; CLIENT CAPA unknown; READONLY; READWRITE; CLIENT NO-EVICT on; CLIENT NO-TOUCH on; CLIENT SETINFO LIB-NAME x",
     ];
     for (client, setup) in clients.iter_mut().zip(setups) {
         setup
@@ -51,8 +51,9 @@ fn check_filters(port: u16) {
         ("IP 127.0.0.1", "abc"),
         ("IP 127.0.0", ""),
         ("NOT-IP 127.0.0.1", ""),
-        ("CAPA r", ""),
-        ("NOT-CAPA r", "abc"),
+        ("FLAGS r", "b"),
+        ("CAPA r", "b"),
+        ("NOT-CAPA r", "ac"),
         ("IDLE 1000", ""),
         ("MAXAGE 1000", ""),
         ("DB 1 DB 3", "a"),
