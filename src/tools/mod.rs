@@ -12,7 +12,8 @@
 //! | `cutover` | switches from a Redis master to the cluster that replicates it | `cutover/` |
 //! | `status` | shows a cluster's members and health | `status/` |
 //! | `member` | changes the members or the leader | `member/` |
-//! | `cert` | creates TLS certificates | `cert.rs` |
+//! | `init` | writes the folders of a new cluster's nodes | `init/` |
+//! | `cert` | creates TLS certificates | `cert/` |
 //! | `rebalance` | evens out the memory of the Raft groups, or drains one | `rebalance/` |
 //! | `check-config` | checks a configuration without starting a node | `check_config/` |
 //! | `help`, `completions`, `man` | document the command line | `manual.rs` |
@@ -51,6 +52,7 @@ mod export;
 mod filter;
 mod groups;
 mod import;
+mod init;
 mod input;
 mod json;
 mod json_read;
@@ -112,6 +114,7 @@ enum EntryPoint {
 }
 
 const TOOLS: &[Tool] = &[
+    init::TOOL,
     status::TOOL,
     member::TOOL,
     cert::TOOL,

@@ -47,7 +47,7 @@ RECIPE_TIMEOUT_S = 60
 
 MARKER = re.compile(r"(?m)^<!-- recipe: (\S+) -->$")
 BLOCK = re.compile(r"(?ms)\n```sh\n(.*?)^```$")
-SERVER = re.compile(r"cargo run |redis-server |quorate (?!.*--cluster-recover)(--|\S+\.conf\b)")
+SERVER = re.compile(r"cargo run |redis-server |(cd \S+ && )?quorate (?!.*--cluster-recover)(--|\S+\.conf\b)")
 EXPECTATION = re.compile(r"\s# (prints|wait for) (.+)$")
 
 
@@ -71,18 +71,34 @@ RECIPES = {
     "quick-start": Recipe("README.md", after="quorate status | grep health  # prints health:  healthy"),
     "secure-cluster": Recipe(
         "docs/security.md",
+        before="""
+            quorate init 10.0.0.1 10.0.0.2 10.0.0.3
+            cd cluster/node-10.0.0.1 && quorate quorate.conf
+            cd cluster/node-10.0.0.2 && quorate quorate.conf
+            cd cluster/node-10.0.0.3 && quorate quorate.conf
+        """,
         after="""
-            stat -c %a quorate.conf tls/*.key | uniq  # prints 600
+            stat -c %a cluster/node-*/quorate.conf cluster/tls/*.key | uniq  # prints 600
             quorate member can-stop --server 10.0.0.2:6379 --timeout 15 $TLS
             REDISCLI_AUTH=$SHOP_PASSWORD redis-cli $TLS -h 10.0.0.3 --user shop SET shop:a 1  # wait for OK
             redis-cli $TLS -h 10.0.0.3 AUTH shop '' | cut -d ' ' -f 1  # prints WRONGPASS
             env -u REDISCLI_AUTH redis-cli $TLS -h 10.0.0.3 GET shop:a  # prints NOAUTH Authentication required.
             ! redis-cli -h 10.0.0.3 PING
-            curl -sf --cacert tls/ca.pem -u "default:$REDISCLI_AUTH" https://10.0.0.1:8379/ | grep -c '<h1'  # prints 1
-            openssl verify -x509_strict -CAfile tls/ca.pem tls/10.0.0.1.pem
+            CA=cluster/tls/ca.pem
+            curl -sf --cacert $CA -u "default:$REDISCLI_AUTH" https://10.0.0.1:8379/ | grep -c '<h1'  # prints 1
+            openssl verify -x509_strict -CAfile $CA cluster/tls/10.0.0.1.pem
         """,
     ),
-    "cluster": Recipe("README.md", after="redis-cli -h 10.0.0.2 WITH DURABILITY all SET k v  # prints OK"),
+    "cluster": Recipe(
+        "README.md",
+        after="""
+            TLS='--tls --cacert cluster/tls/ca.pem'
+            redis-cli $TLS -h 10.0.0.2 WITH DURABILITY all SET k v  # wait for OK
+            quorate init 10.0.0.4 --join 10.0.0.1
+            cd cluster/node-10.0.0.4 && quorate quorate.conf
+            redis-cli $TLS -h 10.0.0.4 GET k  # wait for v
+        """,
+    ),
     "bootstrap": Recipe(
         "docs/cluster.md",
         after="""
@@ -239,7 +255,7 @@ class Shell:
         return result.stdout.strip()
 
     def start_server(self, line: str) -> None:
-        bind = re.search(r"--bind (\S+)", line)
+        bind = re.search(r"(?:--bind |/node-)(\S+)", line)
         host = bind[1] if bind else "127.0.0.1"
         machine = shutil.copytree(self.home, self.folder / host, dirs_exist_ok=True)
         env = {**self.env, "RECIPE_OPTIONS": f"--cores {next(self.cores)}"}
@@ -251,7 +267,7 @@ class Shell:
 
     def await_servers(self) -> None:
         deadline = time.monotonic() + COMMAND_TIMEOUT_S
-        ca = self.home / "tls/ca.pem"
+        ca = self.home / "cluster/tls/ca.pem"
         tls = ssl.create_default_context(cafile=ca) if ca.exists() else None
         while not all(answers(host, tls) for host, _ in self.starting):
             for host, server in self.starting:

@@ -4,6 +4,7 @@
 mod cert;
 mod check_config;
 mod folders;
+mod init;
 mod member;
 mod new_directories;
 mod spellings;
@@ -15,7 +16,8 @@ use std::process::{Command, Stdio};
 
 use crate::kit::{Server, program};
 
-const SUBCOMMANDS: [&str; 14] = [
+const SUBCOMMANDS: [&str; 15] = [
+    "init",
     "member",
     "cert",
     "status",
