@@ -180,7 +180,7 @@ fn a_partitioned_upgrade_from_826ef0a_under_load_can_be_held_back_and_keeps_ever
 
 fn check_held_back_upgrade_under_load(release: &str, cluster_version: u64) {
     let old = release_binary(release);
-    let mut cluster = Cluster::on_loopback(6, &[]).with_cores(&[1, 2, 1, 2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(6, &[]).with_cores(&[1, 4, 2, 5, 1, 3]);
     cluster.set_program(old.clone());
     cluster.bootstrap(3);
     split_off(&mut cluster, 3..6, 8192);

@@ -34,7 +34,7 @@ impl MixedVersionCluster {
             is_free(port) && is_free(port + PEER_OFFSET)
         });
         let peers = self.ports.map(|port| format!("127.0.0.1:{port}")).join(",");
-        let (cores, backend) = [(1, "segment"), (2, "fjall"), (3, "segment")][node];
+        let (cores, backend) = [(1, "segment"), (5, "fjall"), (4, "segment")][node];
         let line = format!(
             "--port {port} --cluster-peers {peers} --expect 3 --cluster-secret rolling \
              --cores {cores} --log-backend {backend}"
