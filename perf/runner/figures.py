@@ -8,7 +8,7 @@ from typing import Any
 
 from .broken_links import ABSENT
 from .session import CellResult
-from .tables import Row, against_peers, bold_if, cost, digits, parse, render, side_by_side, speedup
+from .tables import Row, against_peers, bold_if, cost, digits, parse, render, rounded, side_by_side, speedup, value_of
 
 Outputs = dict[str, str]
 
@@ -47,6 +47,7 @@ BENCHMARKS = {
     "queues": Benchmark("perf/queues BINARY --rounds 5"),
     "groups": Benchmark("perf/groups BINARY --parts split forward traffic --splits 10"),
     "memory": Benchmark(f"perf/memory {SERVERS} --strings 1000000 --collections 300000 --rest 3 --no-record"),
+    "sizes": Benchmark("perf/sizes BINARY"),
     "limit": Benchmark("perf/limit BINARY --rounds 1"),
     "hits": Benchmark(f"perf/hits {SERVERS} --requests 1500000"),
     "hits-large": Benchmark(f"perf/hits {SERVERS} --keys 3000000 --held 600000"),
@@ -142,14 +143,15 @@ def workloads(outputs: Outputs) -> str:
 
 def sweep(outputs: Outputs) -> str:
     ratios = sorted((float(row["× best peer"]), row["cell"]) for row in first_table(outputs, "sweep"))
-    losses = [[f"`{cell}`", speedup(ratio)] for ratio, cell in ratios if ratio < 1]
+    losses = [[f"`{cell}`", speedup(ratio)] for ratio, cell in ratios if value_of(digits(ratio)) < 1]
     median = statistics.median(ratio for ratio, _ in ratios)
-    summary = f"The median of the {len(ratios)} cells is {median:.2f}, and {len(losses)} are below 1."
+    summary = f"The median of the {len(ratios)} cells is {digits(median)}, and {len(losses)} are below 1."
     return shown(f"{summary}\n\n{side_by_side(['Command', 'Ratio'], losses, 2)}" if losses else summary, "sweep")
 
 
 def latency(outputs: Outputs) -> str:
-    rows = ([row["cell"], *(cost(float(row[f"{key} × best peer"])) for key in ("p50", "p99")), row["quorate µs"]]
+    rows = ([row["cell"], *(cost(float(row[f"{key} × best peer"])) for key in ("p50", "p99")),
+             " / ".join(map(rounded, row["quorate µs"].split(" / ")))]
             for row in first_table(outputs, "latency"))
     return shown(render(["Load", "p50", "p99", "quorate's p50 / p99, µs"], rows), "latency")
 
@@ -159,7 +161,8 @@ def curve(_: Outputs) -> str:
 
 
 def stalls(outputs: Outputs) -> str:
-    rows = ([title, *against_peers(figures)] for title, *figures in map(dict.values, first_table(outputs, "stalls")))
+    rows = ([title, *against_peers([*map(rounded, figures)])]
+            for title, *figures in map(dict.values, first_table(outputs, "stalls")))
     return shown(render(["Meanwhile", "quorate", *PEERS], rows), "stalls")
 
 
@@ -185,8 +188,8 @@ def cores(outputs: Outputs) -> str:
         by_request.setdefault(row["per request"], []).append(row)
     titles = ["Request", "1 executor, µs", "4: all threads, ×", "16: all threads, ×", "16: busiest thread, ×",
               "Wake-ups", "Messages between cores"]
-    rows = ([request, one["µs"], four["× baseline"], many["× baseline"], many["× baseline 2"], many["wake-ups"],
-             many["messages"]] for request, (one, four, many) in by_request.items())
+    rows = ([request, *map(rounded, (one["µs"], four["× baseline"], many["× baseline"], many["× baseline 2"])),
+             many["wake-ups"], many["messages"]] for request, (one, four, many) in by_request.items())
     return shown(render(titles, rows), "cores")
 
 
@@ -204,21 +207,23 @@ CLUSTER_LANES = [
 ]
 
 
-def three_nodes(outputs: Outputs) -> str:
+def three_nodes_table(outputs: Outputs, lanes: list[tuple[str, str, str, str]]) -> str:
     found, rows = cells(outputs["three-nodes"]), []
-    for title, name, lane, etcd in CLUSTER_LANES:
+    for title, name, lane, etcd in lanes:
         cell = found[name]
         ratios = (cell.ratios(lane, peer) for peer in (etcd, "redis-wait" if etcd else ""))
-        rows.append([title, f"{round(cell.median(lane, 'rps'), -2):,.0f}",
-                     digits(cell.median(lane, "latency_us/p50") / 1000),
+        rows.append([title, digits(cell.median(lane, "rps")), digits(cell.median(lane, "latency_us/p50") / 1000),
                      *(speedup(statistics.median(one)) if one else "" for one in ratios)])
     etcd = json.loads(outputs["three-nodes"])["facts"]["version of etcd"].split()[-1]
-    titles = ["Workload", "Requests/s", "p50, ms", f"× etcd {etcd}", f"× {PEERS[0]} with `WAIT`"]
-    return shown(render(titles, rows), "three-nodes")
+    return render(["Workload", "Requests/s", "p50, ms", f"× etcd {etcd}", f"× {PEERS[0]} with `WAIT`"], rows)
+
+
+def three_nodes(outputs: Outputs) -> str:
+    return shown(three_nodes_table(outputs, CLUSTER_LANES), "three-nodes")
 
 
 def distance(outputs: Outputs) -> str:
-    rows = ([row["round trip ms"], row["load"], digits(float(row["p50 ms"])), row["× ideal"]]
+    rows = ([rounded(row[title]) for title in ("round trip ms", "load", "p50 ms", "× ideal")]
             for row in first_table(outputs, "distance"))
     return shown(render(["Round trip, ms", "Load", "p50, ms", "× ideal"], rows), "distance")
 
@@ -228,8 +233,8 @@ def broken_links(outputs: Outputs) -> str:
     for row in rows:
         if row["etcd, ms"] != ABSENT:
             own, etcd = (int(row[f"{name}, ms"].replace(",", "").rstrip("+")) for name in ("quorate", "etcd"))
-            row["quorate, ms"] = bold_if(own > etcd, row["quorate, ms"])
-    return shown(render(list(rows[0]), ([*row.values()] for row in rows)), "broken-links")
+            row["quorate, ms"] = bold_if(own > etcd, rounded(row["quorate, ms"]))
+    return shown(rounded_table(rows), "broken-links")
 
 
 def snapshot(outputs: Outputs) -> str:
@@ -246,13 +251,22 @@ def drop(outputs: Outputs) -> str:
                  f"{read:.1f} times the calm one for `GET`, and {write:.1f} times for `INCR`.", "drop")
 
 
-def verbatim(name: str) -> Callable[[Outputs], str]:
-    """For a benchmark whose tables are published as they are."""
+def rounded_table(rows: list[Row], significant: int = 2) -> str:
+    return render(list(rows[0]), ([rounded(cell, significant) for cell in row.values()] for row in rows))
+
+
+def all_tables(name: str, significant: int = 2) -> Callable[[Outputs], str]:
+    """For a benchmark whose tables need only rounding."""
     def write(outputs: Outputs) -> str:
-        tables = (render(list(rows[0]), ([*row.values()] for row in rows)) for rows in parse(outputs[name]))
-        return shown("\n\n".join(tables), name)
+        return shown("\n\n".join(rounded_table(rows, significant) for rows in parse(outputs[name])), name)
 
     return write
+
+
+def sizes(outputs: Outputs) -> str:
+    rows = ([kind.replace("zset", "sorted set"), *(bold_if(float(ratio) > 1, ratio) for ratio in ratios)]
+            for kind, *ratios in map(dict.values, parse(outputs["sizes"])[1]))
+    return shown(render(["Type", "lowest", "geometric mean", "highest"], rows), "sizes")
 
 
 def memory(outputs: Outputs) -> str:
@@ -287,33 +301,33 @@ def scripts(outputs: Outputs) -> str:
 
 
 def migration(outputs: Outputs) -> str:
-    rows = ([*row.values()][:3] for row in first_table(outputs, "migration"))
+    rows = ([*map(rounded, row.values())][:3] for row in first_table(outputs, "migration"))
     return shown(render(["1 million keys", "Seconds", "Peak RSS, MB"], rows), "migration")
 
 
 def headline(outputs: Outputs) -> str:
-    titles = {"get-benchmark": "`GET`", "set-benchmark": "`SET` at `durability low`, against no persistence",
-              "set-high-benchmark": "`SET` at `durability high`, against `appendfsync always`"}
-    table = rates(outputs["one-node"], titles, DEPTHS)
+    table = three_nodes_table(outputs, [lane for lane in CLUSTER_LANES if lane[2] == "quorate-3" and lane[3]])
+    found = cells(outputs["one-node"])
+    reads, writes, synced = (" to ".join(rate(found[f"{name}-benchmark,P={depth}"]) for depth in (1, 64))
+                             for name in ("get", "set", "set-high"))
     _, own, *peers = find(first_table(outputs, "memory"), "string of 32").values()
-    single = 1 / float(find(first_table(outputs, "workloads"), "SET one client")["× best peer"])
-    median = find(first_table(outputs, "latency"), "SET, 5,000/s")["p50 × best peer"]
-    return (f"{table}\n\nA key with a 32-byte string takes {own} bytes of memory, against {peers[0]} in Redis and "
-            f"{peers[1]} in Valkey. Without fsync, a single client's `SET` takes {single:.1f} times the better peer's "
-            f"CPU, and the median `SET` at 5,000 a second {float(median):.1f} times as long.")
+    return (f"{table}\n\nFrom P=1 to P=64, one node on one core has {reads} times the `GET` rate of the better of "
+            f"{' and '.join(PEERS)}; for `SET`, {writes} without fsync and {synced} with it. A 32-byte string takes "
+            f"{own} bytes, against {min(peers, key=value_of)}.")
 
 
 # By the name in `<!-- figures: NAME -->`.
 BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "one-node": one_node, "epoll": epoll, "workloads": workloads, "sweep": sweep, "latency": latency, "curve": curve,
     "stalls": stalls, "dataset": large_dataset, "cores": cores, "three-nodes": three_nodes, "distance": distance,
-    "failover": verbatim("failover"), "queues": verbatim("queues"), "groups": verbatim("groups"), "memory": memory,
-    "hits": hits, "tls": tls, "scripts": scripts, "migration": migration, "applications": applications,
-    "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop, "move": verbatim("move"),
-    "scope": verbatim("scope"), "listeners": verbatim("listeners"), "transactions": verbatim("transactions"),
-    "order": verbatim("order"), "large-move": verbatim("large-move"), "types": verbatim("types"),
-    "archive": verbatim("archive"), "broken-links": broken_links, "headline": headline,
-    "cores-one-client": verbatim("cores-one-client"), "limit": verbatim("limit"),
-    "round-trips": verbatim("round-trips"), "replicated": verbatim("replicated"),
-    "replicated-optimized": verbatim("replicated-optimized"), "workloads-optimized": verbatim("workloads-optimized"),
+    "failover": all_tables("failover"), "queues": all_tables("queues"), "groups": all_tables("groups"),
+    "memory": memory, "hits": hits, "tls": tls, "scripts": scripts, "migration": migration,
+    "applications": applications, "checkpoint": checkpoint, "snapshot": snapshot, "drop": drop,
+    "move": all_tables("move"), "scope": all_tables("scope"), "listeners": all_tables("listeners"),
+    "transactions": all_tables("transactions"), "order": all_tables("order"), "large-move": all_tables("large-move"),
+    "types": all_tables("types"), "archive": all_tables("archive"), "broken-links": broken_links, "headline": headline,
+    "cores-one-client": all_tables("cores-one-client"), "limit": all_tables("limit", 3),
+    "round-trips": all_tables("round-trips", 3), "replicated": all_tables("replicated"),
+    "replicated-optimized": all_tables("replicated-optimized"),
+    "workloads-optimized": all_tables("workloads-optimized"), "sizes": sizes,
 }

@@ -1,6 +1,7 @@
 """Tests of perf/publish, its tables and its plot."""
 
 import io
+import json
 import tempfile
 import unittest
 from contextlib import redirect_stderr
@@ -33,10 +34,19 @@ class Tables(unittest.TestCase):
         self.assertRaises(ValueError, tables.render, ["a"], [])
 
     def test_losses_are_bold(self):
-        self.assertEqual([*map(tables.speedup, (0.99, 0.996, 2))], ["**0.99**", "1.00", "2.00"])
-        self.assertEqual([*map(tables.cost, (0.5, 1.004, 1.01))], ["0.50", "1.00", "**1.01**"])
+        self.assertEqual([*map(tables.speedup, (0.99, 0.996, 2))], ["**0.99**", "1.0", "2.0"])
+        self.assertEqual([*map(tables.cost, (0.5, 1.04, 1.06))], ["0.50", "1.0", "**1.1**"])
         self.assertEqual(tables.against_peers(["1,200", "90", "2,000"]), ["**1,200**", "90", "2,000"])
         self.assertEqual(tables.against_peers(["9", "9", "10"]), ["9", "9", "10"])
+
+    def test_figures_are_rounded_but_names_are_not(self):
+        for cell, expected in [
+            ("341733.40", "340,000"), ("1,255", "1,300"), ("9.96", "10"), ("0.996", "1.0"), ("0.174", "0.17"),
+            ("0.00", "0"), ("0.013", "0.01"), ("3", "3"), ("0", "0"), ("1.21 (0.89 to 1.38)", "1.2 (0.89 to 1.4)"),
+            ("456 to 459", "460"), ("Valkey 9.1.0", "Valkey 9.1.0"), ("1024 bytes", "1024 bytes"), ("", ""),
+        ]:
+            self.assertEqual(tables.rounded(cell), expected)
+        self.assertEqual([tables.rounded(cell, 3) for cell in ("1.26", "103", "1234")], ["1.26", "103", "1,230"])
 
     def test_a_folded_table_keeps_every_row(self):
         folded = tables.side_by_side(["n"], [["1"], ["2"], ["3"]], 2)
@@ -53,6 +63,24 @@ class Publishing(unittest.TestCase):
     def test_each_block_stands_once_in_the_documents(self):
         text = "".join((harness.ROOT / name).read_text() for name in publish.DOCUMENTS)
         self.assertCountEqual([found[2] for found in publish.BLOCK.finditer(text)], [*figures.BLOCKS, "setup"])
+
+    def test_the_headline_leads_with_three_nodes(self):
+        def record(names, rates):
+            runs = {lane: [{"rps": rps, "noisy": False, "latency_us": {"p50": 1234}}] for lane, rps in rates.items()}
+            cells = [{"cell": name, "failures": [], "runs": runs} for name in names]
+            return json.dumps({"cells": cells, "facts": {"version of etcd": "etcd 3"}})
+
+        outputs = {
+            "three-nodes": record([lane[1] for lane in figures.CLUSTER_LANES],
+                                  {"quorate-3": 12345, "etcd-3": 1000, "etcd-3, 800 calls": 100, "redis-wait": 24690}),
+            "one-node": record([f"{name}-benchmark,P={depth}" for name in ("get", "set", "set-high")
+                                for depth in (1, 64)], {"quorate": 30, "redis": 10, "valkey": 20}),
+            "memory": tables.render(["", "q", "r", "v"], [["string of 32 bytes", "70", "101", "84"]]),
+        }
+        text = figures.headline(outputs)
+        self.assertEqual(text.splitlines()[2], "| `SET`, one client | 12,000 | 1.2 | 12 | **0.50** |")
+        self.assertIn("1.5 to 1.5 times the `GET` rate", text)
+        self.assertIn("70 bytes, against 84", text)
 
     def test_a_missed_target_is_published_but_a_failure_is_not(self):
         missed = Benchmark(r"""sh -c 'printf "$0\n\n2 of 9 cells are below 1\n"; exit 1' BINARY""")

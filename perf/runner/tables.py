@@ -1,8 +1,13 @@
 """Markdown tables: those that the benchmarks print, and those that are published."""
 
+import re
 from collections.abc import Iterable, Sequence
 
 Row = dict[str, str]
+
+NUMBER = r"\d[\d,]*(?:\.\d+)?"
+# A cell that holds a number, a range or both, and no name.
+FIGURES = re.compile(rf"{NUMBER}( to {NUMBER}| \({NUMBER} to {NUMBER}\))?")
 
 
 def parse(output: str) -> list[list[Row]]:
@@ -48,20 +53,41 @@ def bold_if(is_loss: bool, text: str) -> str:
 
 def speedup(ratio: float) -> str:
     """A ratio that should be at least 1."""
-    return bold_if(round(ratio, 2) < 1, f"{ratio:.2f}")
+    return bold_if(value_of(digits(ratio)) < 1, digits(ratio))
 
 
 def cost(ratio: float) -> str:
     """A ratio that should be at most 1."""
-    return bold_if(round(ratio, 2) > 1, f"{ratio:.2f}")
+    return bold_if(value_of(digits(ratio)) > 1, digits(ratio))
 
 
-def digits(number: float) -> str:
-    """Two significant digits, but no fewer than all before the point."""
-    return f"{number:,.0f}" if number >= 9.95 else f"{number:.1f}" if number >= 0.995 else f"{number:.2f}"
+def value_of(text: str) -> float:
+    return float(text.replace(",", ""))
+
+
+def digits(number: float, significant: int = 2) -> str:
+    """Rounds to significant digits, and to two decimals at most. Times and rates vary too much for more than two."""
+    if round(number, 2) == 0:
+        return "0"
+    text = f"{number:.{significant - 1}e}"
+    decimals = significant - 1 - int(text.partition("e")[2])
+    return f"{number:.2f}" if decimals > 2 else f"{float(text):,.{max(decimals, 0)}f}"
+
+
+def rounded(cell: str, significant: int = 2) -> str:
+    """Rounds the numbers of a cell that holds nothing else. A small integer gains no decimals."""
+    def replace(found: re.Match[str]) -> str:
+        is_exact = found[0].isdigit() and len(found[0]) <= significant
+        return found[0] if is_exact else digits(value_of(found[0]), significant)
+
+    if not FIGURES.fullmatch(cell):
+        return cell
+    text = re.sub(NUMBER, replace, cell)
+    low, _, high = text.partition(" to ")
+    return low if low == high else text
 
 
 def against_peers(figures: Sequence[str]) -> list[str]:
     """quorate's cost and then the peers'. Its own is bold if a peer's is lower."""
-    own, *peers = (float(figure.replace(",", "")) for figure in figures)
+    own, *peers = map(value_of, figures)
     return [bold_if(own > min(peers), figures[0]), *figures[1:]]
