@@ -46,7 +46,7 @@ fn decode(bytes: &[u8], step: usize) -> DecodedStream {
                 Err(error) => {
                     return DecodedStream {
                         requests,
-                        error: Some(error.0),
+                        error: Some(error.message),
                     };
                 }
             };
