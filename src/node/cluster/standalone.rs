@@ -85,7 +85,7 @@ impl StandaloneState {
         self.state.borrow().is_some()
     }
 
-    pub(super) fn runs_without_cluster_settings(&self) -> bool {
+    pub fn runs_without_cluster_settings(&self) -> bool {
         self.has_always_been_alone() && self.mode == BootstrapMode::Standalone
     }
 

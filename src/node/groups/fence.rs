@@ -1,9 +1,8 @@
 //! Fencing: stops a node whose data must never be served again, and prevents it from restarting.
 //!
-//! A node is fenced if its Raft group was retired, or force-recovered or restored without it, if
-//! the group split that moved it to a
-//! new group was aborted, or if it bootstrapped a new cluster at the addresses of a group that had lost its data. Its
-//! data directory is left unchanged.
+//! A node is fenced if its Raft group was retired, or force-recovered or restored without it, if the group split that
+//! moved it to a new group was aborted, or if it bootstrapped a new cluster at the address of a member that had lost
+//! its data. Its data directory is left unchanged.
 
 use std::cell::{Cell, OnceCell};
 use std::io;
@@ -23,6 +22,9 @@ use super::local_node::LocalNode;
 /// The key under which the node's metadata store holds the reason for fencing. The value is empty or absent on a node
 /// that is not fenced.
 const FENCE_REASON_KEY: &str = "fenced";
+
+/// How often a new single node checks whether another cluster has called it.
+const WRONG_NODE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const REJOIN_ADVICE: &str =
     "To use this node again, start it with an empty directory and --join";
@@ -154,6 +156,35 @@ impl Fence {
         self.fence(format!(
             "group {id} continues in epoch {later} without this node, which has the data of epoch {local_epoch}. {REJOIN_ADVICE}"
         ));
+    }
+
+    /// Fences a new node without cluster settings if a cluster calls it as one of its members. The first node of a
+    /// cluster that has grown has no such settings, so after losing its disk it would serve as a second cluster.
+    pub(super) fn watch_for_former_cluster(self: &Rc<Self>) {
+        let is_watched = |fence: &Rc<Fence>| {
+            let cluster = &fence.node.cluster;
+            cluster.is_new
+                && cluster.standalone.runs_without_cluster_settings()
+                && cluster.bootstrap_guard.has_started_recently()
+                && !fence.node.has_stopped()
+        };
+        if !is_watched(self) {
+            return;
+        }
+        let weak = Rc::downgrade(self);
+        rt::spawn(async move {
+            while let Some(fence) = weak.upgrade().filter(is_watched) {
+                if fence.node.rpc().transport.counters().wrong_node_connections > 0 {
+                    return fence.fence(format!(
+                        "a running cluster has a member at this node's address, but this node has started as a \
+                         cluster of its own. {REJOIN_ADVICE}. For a new cluster, stop the old one first, and empty \
+                         this directory"
+                    ));
+                }
+                drop(fence);
+                rt::sleep(WRONG_NODE_POLL_INTERVAL).await;
+            }
+        });
     }
 
     /// Handles another cluster's claim that this node's address belongs to its group `claimed`.

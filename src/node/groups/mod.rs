@@ -195,6 +195,7 @@ impl Groups {
             moves,
         });
         groups.fence.update_admission_gate();
+        groups.fence.watch_for_former_cluster();
         let weak: Weak<Groups> = Rc::downgrade(&groups);
         groups.node.cluster.partitioner.get_or_init(|| weak);
         groups

@@ -10,6 +10,9 @@ pub struct TransportCounters {
     pub unauthenticated_connections_dropped: u64,
     /// The subset of `unauthenticated_connections_dropped` that had a wrong secret.
     pub wrong_secret_connections: u64,
+    /// Connections of accepted peers that wanted another node at this address. Counted only on a node that is set up
+    /// for peers on other machines, because unrelated local clusters often reuse a port.
+    pub wrong_node_connections: u64,
     /// Authenticated connections dropped for a protocol error.
     pub protocol_errors: u64,
     /// Connections to peers that were re-established.

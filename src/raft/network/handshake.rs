@@ -193,11 +193,13 @@ pub(super) async fn initiate(
     }
     let mut fields = fields;
     let (node, supported) = (fields.get_u64_le(), fields.get_u16_le());
+    let proof = transcript_mac(secret, b"proof", &transcript).finalize_bytes();
     if hello_fields.to != 0 && node != hello_fields.to {
+        // The listener rejects this, but learns that its address belongs to a member of a running cluster.
+        let _ = send_frame(channel, PROOF, versions.architecture.0, &proof).await;
         return Err(HandshakeError::WrongNodeId(node));
     }
     versions.check_peer_version(supported)?;
-    let proof = transcript_mac(secret, b"proof", &transcript).finalize_bytes();
     send_frame(channel, PROOF, versions.architecture.0, &proof).await?;
     let welcome = expect_payload(reader, WELCOME).await?;
     verify_mac(transcript_mac(secret, b"welcome", &transcript), &welcome)?;

@@ -134,6 +134,13 @@ async fn authenticate(
             close_unauthenticated_connection(shared, stream);
             return None;
         }
+        // No cause for a warning either: every node that replaces a member is called by the old id at first.
+        Some(Err(HandshakeError::WrongNodeId(_))) => {
+            let is_counted = shared.local.auth.allows_remote();
+            counters.update(|counters| counters.wrong_node_connections += u64::from(is_counted));
+            close_unauthenticated_connection(shared, stream);
+            return None;
+        }
         Some(Err(refused)) => {
             if matches!(refused, HandshakeError::WrongSecret) {
                 counters.update(|counters| counters.wrong_secret_connections += 1);

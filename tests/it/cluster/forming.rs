@@ -28,6 +28,27 @@ fn await_log_line(cluster: &Cluster, nodes: &[usize], text: &str) {
 }
 
 #[test]
+fn the_first_node_of_a_grown_cluster_does_not_serve_alone_after_losing_its_disk() {
+    let mut cluster =
+        Cluster::on_loopback(3, &["--cluster-secret", "grown"]).with_cores(&[4, 1, 2]);
+    let (first, second) = (cluster.address(0), cluster.address(1));
+    cluster.start(0, &[]);
+    await_reply(&cluster, 0, "SET key kept", "OK");
+    (1..3).for_each(|node| cluster.start(node, &["--join", &first]));
+    cluster.await_writable_voters(3);
+    cluster.kill(0);
+    cluster.wipe(0);
+    // Also at the restart by a supervisor.
+    for _ in 0..2 {
+        let exit = cluster.run_to_exit(0, &[]);
+        expect_exit(&exit, 1, &["has a member at this node's address"]);
+    }
+    cluster.wipe(0);
+    cluster.start(0, &["--join", &second]);
+    await_reply(&cluster, 0, "GET key", "kept");
+}
+
+#[test]
 fn nodes_that_never_took_a_write_join_as_configured() {
     let mut cluster = Cluster::on_loopback(5, &[]);
     run_alone(&mut cluster, &[""; 5]);
