@@ -13,6 +13,7 @@ pub struct Instructions<'a> {
     /// The members that the nodes join. Empty for a new cluster.
     pub members: &'a [NodeAddress],
     pub is_package: bool,
+    pub needs_client_certificate: bool,
     pub lacks_backups: bool,
 }
 
@@ -21,7 +22,19 @@ impl Instructions<'_> {
         let mut paragraphs = self.start_steps();
         let first = &self.nodes[0];
         let NodeAddress { host, port, .. } = &first.address;
-        let tls = format!("--tls --cacert {}", self.path("tls/ca.pem"));
+        let mut tls = format!("--tls --cacert {}", self.path("tls/ca.pem"));
+        if self.needs_client_certificate {
+            let command = format!(
+                "quorate cert --client admin --renew --dir {}",
+                self.path("tls")
+            );
+            paragraphs.push(step("Make a client certificate:", [command]));
+            tls += &format!(
+                " --cert {} --key {}",
+                self.path("tls/admin.pem"),
+                self.path("tls/admin.key")
+            );
+        }
         paragraphs.push(step(
             "Connect:",
             [
@@ -59,6 +72,12 @@ impl Instructions<'_> {
             notes.push(format!(
                 "No backups are made until you set backup-dir, in each quorate.conf and in {}.",
                 self.path("shared.conf")
+            ));
+        }
+        if !self.members.is_empty() {
+            notes.push(format!(
+                "If the cluster began with one node, add 'join {}' to that node's quorate.conf, so that it rejoins after losing its data.",
+                first.address
             ));
         }
         paragraphs.push(notes.join("\n"));

@@ -15,9 +15,9 @@ mod instructions;
 mod nodes;
 mod settings;
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Arg, Command};
 
@@ -115,6 +115,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         nodes: &plan.nodes,
         members: &plan.members,
         is_package: plan.is_package,
+        needs_client_certificate: config.client_tls().auth_clients == "yes",
         lacks_backups: arguments.value("--for") != Some(Purpose::Cache.name())
             && config.backup_plan().is_none()
             && config.archive_plan().is_none(),
@@ -183,6 +184,16 @@ impl<'a> Plan<'a> {
     fn write(&self) -> Result<Config, String> {
         create_private_folder(self.directory)?;
         let describe = |error| path_error(self.directory, error);
+        let lock = File::open(self.directory).map_err(describe)?;
+        lock.lock().map_err(describe)?;
+        // What an interrupted run has left.
+        for path in directory::contents(self.directory)
+            .map_err(describe)?
+            .iter()
+            .filter(|path| is_staging(path))
+        {
+            directory::remove(path).map_err(describe)?;
+        }
         let staging = tempfile::Builder::new()
             .prefix(STAGING_PREFIX)
             .tempdir_in(self.directory)
@@ -195,6 +206,7 @@ impl<'a> Plan<'a> {
         let config = configs.swap_remove(0);
         let mut written = Vec::new();
         let tls = if self.members.is_empty() {
+            check_new_cluster(&config)?;
             written = self.write_cluster_files(&config, staging.path())?;
             staging.path().join("tls")
         } else {
@@ -250,18 +262,31 @@ impl<'a> Plan<'a> {
     }
 }
 
+fn is_staging(path: &Path) -> bool {
+    path.file_name()
+        .is_some_and(|name| name.to_string_lossy().starts_with(STAGING_PREFIX))
+}
+
+/// Refuses the settings with which a new cluster would have no data, or another password than its `password` file.
+fn check_new_cluster(config: &Config) -> Result<(), String> {
+    let sets_default_user = |line: &String| line.split_whitespace().next() == Some("default");
+    if config.is_witness() {
+        Err("--set would make every node a witness: add one afterwards, with --join".into())
+    } else if config.acl_file().is_some() || config.user_lines().iter().any(sets_default_user) {
+        Err("init sets the default user's password with requirepass: leave out aclfile and 'user default'".into())
+    } else {
+        Ok(())
+    }
+}
+
 fn check_is_empty(directory: &Path) -> Result<(), String> {
     let contents = directory::contents(directory).map_err(|error| path_error(directory, error))?;
-    let is_staging = |path: &PathBuf| {
-        path.file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with(STAGING_PREFIX))
-    };
     if directory.join(SHARED_FILE).exists() {
         Err(path_error(
             directory,
             "holds a cluster already: add nodes with --join MEMBER, or name another --dir",
         ))
-    } else if !contents.iter().all(is_staging) {
+    } else if !contents.iter().all(|path| is_staging(path)) {
         Err(path_error(directory, "not empty: name another --dir"))
     } else {
         Ok(())

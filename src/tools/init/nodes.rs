@@ -112,8 +112,13 @@ pub fn plan(addresses: Vec<NodeAddress>, members: &[NodeAddress]) -> Result<Vec<
         if !folders.insert(node.folder()) {
             return Err(format!("{} is named twice", node.address));
         }
+        // A node named `localhost` listens on both.
+        let host = match node.address.host.as_str() {
+            "127.0.0.1" | "::1" => "localhost",
+            host => host,
+        };
         for port in [node.address.port, node.address.peer_port, http_port] {
-            if !listeners.insert((node.address.host.clone(), port)) {
+            if !listeners.insert((host.to_string(), port)) {
                 return Err(format!(
                     "{} needs port {port}, which is already taken on that host",
                     node.address

@@ -149,16 +149,19 @@ fn the_printed_commands_start_a_cluster_and_add_a_node_to_it() {
 }
 
 #[test]
-fn a_node_joins_a_cluster_that_was_initialized_with_groups() {
+fn a_node_joins_a_cluster_that_was_initialized_with_groups_and_client_certificates() {
     let shell = Shell::new();
     let init = shell.run(&format!(
-        "quorate init {} --set 'groups 2'",
+        "quorate init {} --set 'groups 2' --set 'tls-auth-clients yes'",
         loopback_addresses(2)
     ));
     let _nodes = shell.start_nodes(&init);
     let added =
         shell.run(&printed(&init, "quorate init")[0].replace("ADDRESS", &loopback_addresses(1)));
     let _added_node = shell.start_nodes(&added);
+    shell
+        .run(printed(&init, "quorate cert")[0])
+        .expect(0, "admin.pem");
     eventually("a write to both groups succeeds", || {
         shell.connect(&added, "redis-cli", "MSET a 1 b 2").stdout == "OK\n"
     });
@@ -292,6 +295,15 @@ fn the_package_option_gives_the_paths_of_the_package() {
 }
 
 #[test]
+fn a_run_removes_what_an_interrupted_one_has_left() {
+    let shell = Shell::new();
+    shell
+        .run("mkdir -p cluster/.init-x/tls && quorate init a")
+        .expect(0, "scp");
+    assert!(!shell.path("cluster/.init-x").exists());
+}
+
+#[test]
 fn a_refused_run_changes_nothing() {
     let shell = Shell::new();
     shell
@@ -318,6 +330,10 @@ fn a_refused_run_changes_nothing() {
         ("a --name b:1", "without a port"),
         ("a --set 'maxmemory much'", "memory value"),
         ("a --set \"requirepass ''\"", "needs a password"),
+        ("a b c --set 'witness yes'", "with --join"),
+        ("a --set 'aclfile users.acl'", "aclfile"),
+        ("a --set 'user default on >x'", "user default"),
+        ("localhost 127.0.0.1", "port 6379"),
         ("a --dir ''", "empty"),
         ("a --dir .", "not empty"),
         ("d --dir old", "--join MEMBER"),
