@@ -248,7 +248,8 @@ fn write_instance_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) 
         ("quorate_version", env!("CARGO_PKG_VERSION")),
     ];
     page.write_sample("redis_instance_info", &labels, 1);
-    if field_text(replication, "role") == "slave" {
+    // Not by `role`, which `reported-role` can change.
+    if !field_text(replication, "master_port").is_empty() {
         let leader = [
             ("master_host", field_text(replication, "master_host")),
             ("master_port", field_text(replication, "master_port")),

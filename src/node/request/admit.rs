@@ -312,8 +312,12 @@ impl Engine {
         }
         let leader = self.status.leader_address.as_ref()?;
         // A `READONLY` connection has chosen this follower for its reads, whatever their level.
-        let reads_here = || client.session.is_readonly || self.allows_local_reads(client);
-        if spec.route == Route::Session || (spec.route == Route::Read && reads_here()) {
+        let stays_here = match spec.route {
+            Route::Session => true,
+            Route::Read => client.session.is_readonly || self.allows_local_reads(client),
+            _ => client.session.is_readonly && declares_no_writes(&self.catalog, spec, args),
+        };
+        if stays_here {
             return None;
         }
         let slot = self.first_slot(spec, args)?;

@@ -1,6 +1,6 @@
 //! The settings for clients that treat a follower as a Redis replica: `readonly-consistency` and `reported-role`.
 
-use crate::kit::{Cluster, Connection, bulk, field, integer, ok};
+use crate::kit::{Cluster, Connection, TEST_TIMEOUT, bulk, field, free_port, integer, ok};
 
 fn start(args: &[&str]) -> Cluster {
     let mut cluster = Cluster::on_loopback(3, args).with_cores(&[4, 2, 3]);
@@ -34,6 +34,12 @@ fn readonly_connections_read_at_readonly_consistency_on_their_follower() {
         assert_eq!(seen, bulk(count.to_string()));
     }
     assert!(reader.run("INCR n").is_error("MOVED"));
+    let mut eval = |shebang: &str| {
+        let script = format!("{shebang}\nreturn redis.call('get', KEYS[1])");
+        reader.call(&["EVAL", &script, "1", "n"]).unwrap()
+    };
+    assert_eq!(eval("#!lua flags=no-writes"), bulk("150"));
+    assert!(eval("#!lua").is_error("MOVED"));
     assert_eq!(reader.run("READWRITE"), ok());
     assert!(reader.run("GET n").is_error("MOVED"));
 
@@ -85,4 +91,35 @@ fn a_follower_reports_as_master_only_while_it_takes_writes() {
     let port = silent_source.local_addr().unwrap().port();
     assert_eq!(connection.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
     assert_eq!(reported_roles(&mut connection), REPLICA);
+}
+
+#[test]
+fn a_node_that_reports_as_master_keeps_the_metrics_of_its_link_to_the_leader() {
+    let mut cluster = Cluster::on_loopback(2, &["--reported-role", "master"]);
+    let (leader, port) = (cluster.address(0), free_port());
+    cluster.start(0, &[]);
+    cluster.start(
+        1,
+        &[
+            "--join",
+            &leader,
+            "--join-as",
+            "learner",
+            "--http-port",
+            &port.to_string(),
+        ],
+    );
+    cluster.await_loaded(1);
+    let mut http = cluster
+        .endpoint(1)
+        .with_address(([127, 0, 0, 1], port).into())
+        .open(TEST_TIMEOUT)
+        .unwrap();
+    http.send(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
+        .unwrap();
+    let page = String::from_utf8(http.read_to_end().unwrap()).unwrap();
+    assert!(
+        page.contains("role=\"master\"") && page.contains("\nredis_master_link_up{"),
+        "{page}"
+    );
 }
