@@ -79,7 +79,8 @@ fn check_rolling_restart(check: &str) {
     });
 
     let scripts = [&Writers::SCRIPTS[..], &[glide::SCRIPT]].concat();
-    let mut writers = Writers::start_scripts(&cluster, &scripts, "plain", &[address.clone()]);
+    let mut writers =
+        Writers::start_scripts(&cluster, &scripts, "plain", std::slice::from_ref(&address));
     for node in 0..3 {
         cluster.stop(node);
         writers.await_progress();
