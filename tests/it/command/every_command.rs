@@ -28,6 +28,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("CLIENT PAUSE 0", "OK"), ("CLIENT UNPAUSE", "OK"),
     ("CLIENT UNBLOCK 99999", ":0"), ("CLIENT UNBLOCK 9 x", "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"), ("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range"),
     ("CLIENT CONSISTENCY stale", "OK"), ("CLIENT CONSISTENCY", "stale"), ("CLIENT DURABILITY medium", "OK"), ("CLIENT DURABILITY", "medium"),
+    ("CLIENT CAPA unknown redirect", "OK"), ("CLIENT INFO", "* capa=r*"),
     ("CLIENT MAINT_NOTIFICATIONS off", "OK"), ("CLIENT MAINT_NOTIFICATIONS x", "-ERR syntax error"),
     ("WITH DURABILITY low SET k v", "OK"), ("WITH CONSISTENCY leader GET k", "v"),
     ("WAIT 0 0", ":0"), ("WAIT 1 10", ":0"), ("WAIT 0 -1", "-ERR timeout is negative"), ("WAITAOF 1 0 0", "[:1 :0]"),
