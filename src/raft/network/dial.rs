@@ -178,7 +178,7 @@ impl Dialer {
                         .ok_or(timed_out(Cause::NoConnection))??
                 }
             };
-            let timeout = timeout + HANDSHAKE_ROUND_TRIPS_MAX * started.elapsed();
+            let timeout = handshake_timeout(started.elapsed());
             let handshake =
                 net::with_timeout(timeout, self.handshake(stream, &address.host, &secret));
             match handshake.await.ok_or(timed_out(Cause::Inconclusive))? {
@@ -297,6 +297,13 @@ impl LinkTarget {
     }
 }
 
+/// `connect_time` estimates the round trip, but includes any pause of this process. Without a limit, the link could
+/// then hold its requests for several times that pause, on a connection that the peer has given up.
+fn handshake_timeout(connect_time: Duration) -> Duration {
+    let timeout = Duration::from_millis(PEER_CONNECT_TIMEOUT_MS);
+    timeout + HANDSHAKE_ROUND_TRIPS_MAX * connect_time.min(timeout)
+}
+
 /// Sends a request on a connection that carries no other yet, and waits for its success.
 async fn exchange(
     channel: &Channel,
@@ -383,5 +390,15 @@ mod tests {
                 .unwrap();
             assert_eq!(stream.peer(), Some(addresses[1]));
         });
+    }
+
+    #[test]
+    fn the_handshake_timeout_grows_with_the_round_trip_but_not_with_a_pause() {
+        let timeout_ms =
+            |connect_ms| handshake_timeout(Duration::from_millis(connect_ms)).as_millis();
+        assert_eq!(
+            [0, 150, 1000, 60_000].map(timeout_ms),
+            [1000, 1450, 4000, 4000]
+        );
     }
 }
