@@ -8,7 +8,20 @@ from typing import Any
 
 from .broken_links import ABSENT
 from .session import CellResult
-from .tables import Row, against_peers, bold_if, cost, digits, parse, render, rounded, side_by_side, speedup, value_of
+from .tables import (
+    Row,
+    against_peers,
+    bold_if,
+    cost,
+    digits,
+    parse,
+    render,
+    rounded,
+    side_by_side,
+    speedup,
+    titles_of,
+    value_of,
+)
 
 Outputs = dict[str, str]
 
@@ -80,8 +93,9 @@ def shown(text: str, *names: str) -> str:
 
 
 def setup(commit: str, peers: list[str], machine: dict[str, Any]) -> str:
-    return (f"Unless noted, figures are of `cargo build --release` at `{commit}`, against {' and '.join(peers)}, "
-            f"on one host: {machine['cpu']}; {machine['hypervisor']}; {machine['memory']} of memory.")
+    return (f"All figures are of commit `{commit}`, built with `cargo build --release` unless noted, "
+            f"against {' and '.join(peers)}, on one host: {machine['cpu']}; {machine['hypervisor']}; "
+            f"{machine['memory']} of memory.")
 
 
 def cells(record: str) -> dict[str, Any]:
@@ -141,6 +155,11 @@ def workloads(outputs: Outputs) -> str:
     return shown(side_by_side(["Cell", "Ratio"], rows, 3), "workloads")
 
 
+def optimized_workloads(outputs: Outputs) -> str:
+    rows = [[row["cell"], speedup(float(row["× best peer"]))] for row in first_table(outputs, "workloads-optimized")]
+    return shown(render(["Cell", "Ratio"], rows), "workloads-optimized")
+
+
 def sweep(outputs: Outputs) -> str:
     ratios = sorted((float(row["× best peer"]), row["cell"]) for row in first_table(outputs, "sweep"))
     losses = [[f"`{cell}`", speedup(ratio)] for ratio, cell in ratios if value_of(digits(ratio)) < 1]
@@ -188,7 +207,7 @@ def cores(outputs: Outputs) -> str:
         by_request.setdefault(row["per request"], []).append(row)
     titles = ["Request", "1 executor, µs", "4: all threads, ×", "16: all threads, ×", "16: busiest thread, ×",
               "Wake-ups", "Messages between cores"]
-    rows = ([request, *map(rounded, (one["µs"], four["× baseline"], many["× baseline"], many["× baseline 2"])),
+    rows = ([request, *map(rounded, (one["µs"], four["× baseline"], many["× baseline"], many["× baseline #2"])),
              many["wake-ups"], many["messages"]] for request, (one, four, many) in by_request.items())
     return shown(render(titles, rows), "cores")
 
@@ -252,7 +271,7 @@ def drop(outputs: Outputs) -> str:
 
 
 def rounded_table(rows: list[Row], significant: int = 2) -> str:
-    return render(list(rows[0]), ([rounded(cell, significant) for cell in row.values()] for row in rows))
+    return render(titles_of(rows[0]), ([rounded(cell, significant) for cell in row.values()] for row in rows))
 
 
 def all_tables(name: str, significant: int = 2) -> Callable[[Outputs], str]:
@@ -329,5 +348,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "cores-one-client": all_tables("cores-one-client"), "limit": all_tables("limit", 3),
     "round-trips": all_tables("round-trips", 3), "replicated": all_tables("replicated"),
     "replicated-optimized": all_tables("replicated-optimized"),
-    "workloads-optimized": all_tables("workloads-optimized"), "sizes": sizes,
+    "workloads-optimized": optimized_workloads, "sizes": sizes,
 }

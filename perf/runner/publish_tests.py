@@ -26,8 +26,12 @@ OUTPUT = """progress
 
 class Tables(unittest.TestCase):
     def test_every_table_of_an_output_is_parsed(self):
-        self.assertEqual(tables.parse(OUTPUT), [[{"cell": "GET", "×": "1.20", "µs": "3", "× 2": "0.5"}],
+        self.assertEqual(tables.parse(OUTPUT), [[{"cell": "GET", "×": "1.20", "µs": "3", "× #2": "0.5"}],
                                                 [{"": "a", "n": "1"}, {"": "b", "n": "2"}]])
+
+    def test_a_repeated_title_is_published_without_its_number(self):
+        table = figures.rounded_table(tables.parse(OUTPUT)[0])
+        self.assertEqual(table.splitlines()[0], "| cell | × | µs | × |")
 
     def test_a_short_row_and_an_empty_table_are_errors(self):
         self.assertRaises(ValueError, tables.parse, OUTPUT + "| c |\n")

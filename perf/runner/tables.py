@@ -11,7 +11,7 @@ FIGURES = re.compile(rf"{NUMBER}( to {NUMBER}| \({NUMBER} to {NUMBER}\))?")
 
 
 def parse(output: str) -> list[list[Row]]:
-    """The tables in `output`, each as its rows by column title. A repeated title gets a number: `µs`, `µs 2`."""
+    """The tables in `output`, each as its rows by column title. A repeated title gets a number: `µs`, `µs #2`."""
     lines = [[cell.strip() for cell in line.strip()[1:-1].split("|")] for line in output.splitlines()
              if line.startswith("|")]
     tables: list[list[Row]] = []
@@ -19,13 +19,18 @@ def parse(output: str) -> list[list[Row]]:
     for at, cells in enumerate(lines):
         if at + 1 < len(lines) and is_rule(lines[at + 1]):
             counts = [cells[:index + 1].count(title) for index, title in enumerate(cells)]
-            titles = [title if counts[index] == 1 else f"{title} {counts[index]}" for index, title in enumerate(cells)]
+            titles = [title if counts[index] == 1 else f"{title} #{counts[index]}" for index, title in enumerate(cells)]
             tables.append([])
         elif not is_rule(cells):
             if len(cells) != len(titles):
                 raise ValueError(f"the row {cells} does not fit the titles {titles}")
             tables[-1].append(dict(zip(titles, cells)))  # noqa: B905
     return tables
+
+
+def titles_of(row: Row) -> list[str]:
+    """The column titles as they were printed, without the numbers that `parse` adds."""
+    return [re.sub(r" #\d+$", "", title) for title in row]
 
 
 def is_rule(cells: list[str]) -> bool:
