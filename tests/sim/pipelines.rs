@@ -15,7 +15,7 @@ use crate::history::EventKind;
 use crate::nemesis::sleep_random_ms;
 use crate::record::History;
 use crate::reply::Reply;
-use crate::workload::{REPLY_TIMEOUT, RequestError, Worker, classify_reply};
+use crate::workload::{REFUSAL_BACKOFF, REPLY_TIMEOUT, RequestError, Worker, classify_reply};
 
 /// The number of keys, named `p0`, `p1` and so on. Each quarter of the hash slot range has at least one of them.
 pub const KEY_COUNT: u64 = 12;
@@ -92,13 +92,17 @@ impl Worker {
             rt::sleep(Duration::from_micros(sim::below(600))).await;
             replies.extend(session.send(rest));
         }
+        let mut needs_backoff = false;
         for (((key, value), request), reply) in commands.into_iter().zip(&requests).zip(replies) {
             let reply = session.receive(reply, REPLY_TIMEOUT).await;
             self.expect_reply(session, request, &reply);
             let length = match classify_reply(&self.cluster, reply, request) {
                 Ok(Reply::Int(length)) => Ok(length as usize),
                 Ok(other) => panic!("{request}: {other:?}"),
-                Err(error) => Err(error.kind),
+                Err(error) => {
+                    needs_backoff |= error.needs_backoff();
+                    Err(error.kind)
+                }
             };
             self.history
                 .count_outcome(length.err().unwrap_or(EventKind::Ok));
@@ -110,6 +114,9 @@ impl Worker {
                 ended_ns: History::now_ns(),
                 length,
             });
+        }
+        if needs_backoff {
+            rt::sleep(REFUSAL_BACKOFF).await;
         }
     }
 

@@ -36,7 +36,7 @@ pub struct RequestError {
 }
 
 /// The pause after a refusal that [needs one](RequestError::needs_backoff).
-const REFUSAL_BACKOFF: Duration = Duration::from_millis(500);
+pub const REFUSAL_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The reply of a node that has not reached a leader within `no-quorum-timeout` after its start.
 const STARTUP_REFUSAL: &str = "LOADING this node has not heard from its cluster";
@@ -44,7 +44,7 @@ const STARTUP_REFUSAL: &str = "LOADING this node has not heard from its cluster"
 impl RequestError {
     /// Whether the node refuses every request at once for as long as a fault lasts, so that quick retries would
     /// outnumber the run's other requests.
-    fn needs_backoff(&self) -> bool {
+    pub fn needs_backoff(&self) -> bool {
         self.reason.starts_with(STARTUP_REFUSAL)
             || self.reason.starts_with("MISCONF") && self.reason.contains("input/output error")
     }
