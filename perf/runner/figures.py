@@ -150,14 +150,12 @@ def find(rows: list[Row], start: str) -> Row:
     return next(row for row in rows if next(iter(row.values())).startswith(start))
 
 
-def workloads(outputs: Outputs) -> str:
-    rows = [[row["cell"], speedup(float(row["× best peer"]))] for row in first_table(outputs, "workloads")]
-    return shown(side_by_side(["Cell", "Ratio"], rows, 3), "workloads")
+def workloads(name: str, columns: int) -> Callable[[Outputs], str]:
+    def write(outputs: Outputs) -> str:
+        rows = [[row["cell"], speedup(float(row["× best peer"]))] for row in first_table(outputs, name)]
+        return shown(side_by_side(["Cell", "Ratio"], rows, columns), name)
 
-
-def optimized_workloads(outputs: Outputs) -> str:
-    rows = [[row["cell"], speedup(float(row["× best peer"]))] for row in first_table(outputs, "workloads-optimized")]
-    return shown(render(["Cell", "Ratio"], rows), "workloads-optimized")
+    return write
 
 
 def sweep(outputs: Outputs) -> str:
@@ -337,7 +335,7 @@ def headline(outputs: Outputs) -> str:
 
 # By the name in `<!-- figures: NAME -->`.
 BLOCKS: dict[str, Callable[[Outputs], str]] = {
-    "one-node": one_node, "epoll": epoll, "workloads": workloads, "sweep": sweep, "latency": latency, "curve": curve,
+    "one-node": one_node, "epoll": epoll, "sweep": sweep, "latency": latency, "curve": curve,
     "stalls": stalls, "dataset": large_dataset, "cores": cores, "three-nodes": three_nodes, "distance": distance,
     "failover": all_tables("failover"), "queues": all_tables("queues"), "groups": all_tables("groups"),
     "memory": memory, "hits": hits, "tls": tls, "scripts": scripts, "migration": migration,
@@ -348,5 +346,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "cores-one-client": all_tables("cores-one-client"), "limit": all_tables("limit", 3),
     "round-trips": all_tables("round-trips", 3), "replicated": all_tables("replicated"),
     "replicated-optimized": all_tables("replicated-optimized"),
-    "workloads-optimized": optimized_workloads, "sizes": sizes,
+    "workloads": workloads("workloads", 3), "workloads-optimized": workloads("workloads-optimized", 1), "sizes": sizes,
 }
