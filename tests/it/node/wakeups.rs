@@ -1,21 +1,34 @@
 //! A request involves only the cores that have its keys and its client. Each message to another core may wake it.
 
-use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, Value, field, ok};
+use std::time::Duration;
+
+use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, Value, eventually, field, ok};
 
 const CORES: usize = 24;
 const REQUESTS: i64 = 20;
 const ROUNDS: i64 = 5;
 
+/// The messages between cores so far, including those of the `INFO` that counts them.
+fn total(client: &mut Connection) -> i64 {
+    let info = client.run("INFO stats").text();
+    let count = field(&info, "total_core_messages").unwrap();
+    count.parse().unwrap()
+}
+
+/// Waits for the end of the digest sweep that follows a write. A new node's first sweep starts with tiny slices, and so
+/// sends messages to all cores ten times a second, for longer than all rounds take. Later sweeps have one slice.
+fn await_idle_cores(client: &mut Connection) {
+    eventually("a second without messages between cores", || {
+        let (first, second) = (total(client), total(client));
+        let sent_by_info = second - first;
+        std::thread::sleep(Duration::from_secs(1));
+        total(client) - second == sent_by_info
+    });
+}
+
 /// The mean number of messages between cores for the commands of `request`, in which `#` stands for its number.
 /// It is that of the best round, because status changes and digests add messages to all cores at any time.
 fn messages_per_request(client: &mut Connection, request: &[&str], pause_ms: u64) -> i64 {
-    let total = |client: &mut Connection| -> i64 {
-        let info = client.run("INFO stats").text();
-        field(&info, "total_core_messages")
-            .unwrap()
-            .parse()
-            .unwrap()
-    };
     let run = |client: &mut Connection, number: i64| {
         let lines = request
             .iter()
@@ -23,7 +36,7 @@ fn messages_per_request(client: &mut Connection, request: &[&str], pause_ms: u64
         let replies = client.pipeline(&Vec::from_iter(lines)).unwrap();
         let has_failed = replies.iter().any(|reply| matches!(reply, Value::Error(_)));
         assert!(!has_failed, "{request:?}: {replies:?}");
-        std::thread::sleep(std::time::Duration::from_millis(pause_ms));
+        std::thread::sleep(Duration::from_millis(pause_ms));
     };
     let rounds = (0..ROUNDS).map(|round| {
         let before = total(client);
@@ -46,6 +59,8 @@ fn confined_scripts_and_writes_for_the_change_feed_involve_few_cores() {
             .unwrap()
             .is_error("")
     );
+    assert_eq!(client.run("SET k 1"), ok());
+    await_idle_cores(client);
     for request in [
         &["SET k# 1"][..],
         &[ONE_KEY],
@@ -66,7 +81,9 @@ fn a_linearizable_read_involves_few_cores() {
     let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[CORES / 2; 3]);
     cluster.bootstrap(3);
     for node in [cluster.leader(), cluster.follower()] {
-        let messages = messages_per_request(&mut cluster.connect(node), &["GET k#"], 11);
+        let client = &mut cluster.connect(node);
+        await_idle_cores(client);
+        let messages = messages_per_request(client, &["GET k#"], 11);
         assert!(messages < CORES as i64 / 3, "{messages}");
     }
 }
