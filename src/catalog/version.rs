@@ -19,8 +19,11 @@ pub const THIRD: u16 = 3;
 /// longer names a shard.
 pub const FOURTH: u16 = 4;
 
+/// The version of release 0.4.0. [`Feature`](super::Feature) lists what it adds.
+pub const FIFTH: u16 = 5;
+
 /// The newest version that this build supports. All earlier ones are supported too.
-pub const NEWEST: u16 = FOURTH;
+pub const NEWEST: u16 = FIFTH;
 
 /// Advice for the operator when a version is unsupported.
 pub const ADVICE: &str = "start this node with the build that the cluster's other nodes run, or a \

@@ -344,9 +344,14 @@ fn cluster_versions_are_not_compared_with_constants() {
                     .iter()
                     .any(|operator| before.ends_with(operator))
             };
-            if ["version::SECOND", "version::THIRD", "version::FOURTH"]
-                .iter()
-                .any(is_compared)
+            if [
+                "version::SECOND",
+                "version::THIRD",
+                "version::FOURTH",
+                "version::FIFTH",
+            ]
+            .iter()
+            .any(is_compared)
             {
                 violations.push(format!("{}:{number}", file.path));
             }

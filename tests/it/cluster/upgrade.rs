@@ -15,8 +15,8 @@ use crate::groups::await_reply;
 use crate::kit::{Cluster, SMALL_LOG_ARGS, Value, bulk, integer, ok};
 
 /// The environment variable `catalog::version::OVERRIDE_VAR`, set to one above the newest cluster version.
-const NEXT_VERSION_ENV: (&str, &str) = ("QUORATE_SPEAKS", "5");
-const _: () = assert!(NEWEST == 4, "raise NEXT_VERSION_ENV");
+const NEXT_VERSION_ENV: (&str, &str) = ("QUORATE_SPEAKS", "6");
+const _: () = assert!(NEWEST == 5, "raise NEXT_VERSION_ENV");
 
 const CLIENT_COUNT: usize = 3;
 
