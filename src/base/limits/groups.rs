@@ -225,10 +225,16 @@ pub const LOCK_WARNING_MS: u64 = 3000;
 /// How long a split or a move waits for the locks on its slots. New transactions on them wait meanwhile.
 pub const LOCK_DRAIN_MS: u64 = 2 * LOCK_TIMEOUT_MS;
 
-/// How long a leader pauses writes for the cut of a backup. After [`CUT_SHORT_ATTEMPTS`], each further attempt doubles
-/// that, up to [`CUT_PAUSE_MS_MAX`].
+/// The longest that a leader pauses writes for the cut of a backup, unless [`CUT_PAUSE_ROUND_TRIPS`] take longer. After
+/// [`CUT_SHORT_ATTEMPTS`], each further attempt doubles that, up to [`CUT_PAUSE_MS_MAX`].
 pub const CUT_PAUSE_MS: u64 = 40;
-pub const CUT_PAUSE_MS_MAX: u64 = 640;
+
+/// Three quarters of a pause must hold two calls of the coordinator, their two reads, and the commits of the
+/// transactions in flight.
+pub const CUT_PAUSE_ROUND_TRIPS: u64 = 12;
+
+/// Enough for round trips of 150 ms. With the commit after it, a write stays below the default `no-quorum-timeout`.
+pub const CUT_PAUSE_MS_MAX: u64 = 2400;
 
 /// These outlast the locks of a coordinator that has died.
 pub const CUT_SHORT_ATTEMPTS: u32 = 8;
@@ -236,6 +242,8 @@ pub const CUT_ATTEMPTS_MAX: u32 = 16;
 
 /// The least time between two attempts at a cut.
 pub const CUT_RETRY_MS: u64 = 150;
+
+/// The timeout of a call that does not wait for a pause.
 pub const CUT_CALL_TIMEOUT_MS: u64 = 1500;
 
 /// How long a node keeps other checkpoints from starting for a cut whose coordinator is silent.

@@ -10,13 +10,16 @@ use rand::rngs::StdRng;
 
 use super::moves::{move_slots, two_groups};
 use super::scope::CLUSTER_SCOPE;
-use super::scope_transactions::{GROUPS, crash_during, random_line, three_groups, under_load};
+use super::scope_transactions::{
+    GROUPS, PATIENT, crash_during, random_line, three_groups, under_load,
+};
 use super::{
     await_groups, await_log_message, await_reply, back_up, bootstrap_groups, expect_exit,
     group_nodes, run_tool,
 };
 use crate::kit::{
-    Cluster, Connection, NodeExit, TEST_TIMEOUT, build_clock_shift_library, eventually, program,
+    Cluster, Connection, LinkFaults, NodeExit, TEST_TIMEOUT, build_clock_shift_library, eventually,
+    program,
 };
 
 const OPEN_ACCOUNTS: &str = "MSET a 0 b 0 c 0 d 0 e 0 f 0 g 0 h 0";
@@ -224,6 +227,33 @@ fn scheduled_backups_share_their_instant_also_if_a_follower_writes_them() {
         }
         check_backup(copy.path(), 0);
     }
+}
+
+#[test]
+fn groups_whose_nodes_are_150_ms_apart_are_backed_up_under_load() {
+    let Some(cluster) = Cluster::with_network(6, &[PATIENT, &["--protected-mode", "no"]].concat())
+    else {
+        return;
+    };
+    let (mut cluster, folder) = (cluster.with_cores(&[2, 1, 3]), tempfile::tempdir().unwrap());
+    two_groups(&mut cluster);
+    await_reply(&cluster, 0, OPEN_ACCOUNTS, "OK");
+    cluster.network().set_all_links(LinkFaults {
+        delay: std::time::Duration::from_millis(75),
+        ..LinkFaults::default()
+    });
+    let (load, mut step_count) = (Load::default(), 0);
+    under_load(
+        &mut cluster,
+        &[0, 5],
+        |connection| load.step(connection),
+        |cluster, await_progress| {
+            await_progress();
+            step_count = load.acknowledged_steps.load(Relaxed);
+            back_up(cluster, program(), folder.path());
+        },
+    );
+    check_backup(folder.path(), step_count);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{
     CUT_ATTEMPTS_MAX, CUT_CALL_TIMEOUT_MS, CUT_LEADER_WAIT_MS, CUT_PAUSE_MS, CUT_PAUSE_MS_MAX,
-    CUT_RESERVE_WAIT_MS, CUT_RETRY_MS, CUT_SHORT_ATTEMPTS,
+    CUT_PAUSE_ROUND_TRIPS, CUT_RESERVE_WAIT_MS, CUT_RETRY_MS, CUT_SHORT_ATTEMPTS,
 };
 use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
@@ -69,6 +69,15 @@ struct Attendance {
     down_groups: SlotSet,
     /// Whether the parties are all groups that have slots.
     has_all_groups: bool,
+    /// The longest time in which a party's leader, its recorder and a majority of its members have responded.
+    round_trip_ms: u64,
+}
+
+/// A member's response to `offer`.
+struct MemberOffer {
+    address: NodeAddress,
+    offer: Offer,
+    round_trip_ms: u64,
 }
 
 pub struct Coordinator<'n> {
@@ -81,6 +90,9 @@ pub struct Coordinator<'n> {
     recorders: Vec<NodeAddress>,
     /// Until then, a scheduled backup waits for a group without a leader.
     leader_deadline: Deadline,
+    /// The lowest that an attempt has measured, so that a stall is not taken for distance.
+    round_trip_ms: Option<u64>,
+    failure_count: u32,
 }
 
 impl<'n> Coordinator<'n> {
@@ -92,19 +104,28 @@ impl<'n> Coordinator<'n> {
             group_count,
             recorders: Vec::new(),
             leader_deadline: Deadline::in_ms(CUT_LEADER_WAIT_MS),
+            round_trip_ms: None,
+            failure_count: 0,
         }
+    }
+
+    /// The longest that the next attempt may pause writes.
+    fn pause_ms(&self) -> u64 {
+        let first_ms = CUT_PAUSE_MS.max(CUT_PAUSE_ROUND_TRIPS * self.round_trip_ms.unwrap_or(0));
+        let doublings = (self.failure_count + 1).saturating_sub(CUT_SHORT_ATTEMPTS);
+        (first_ms << doublings).min(CUT_PAUSE_MS_MAX)
     }
 
     /// Takes the cut, unless it is no longer wanted.
     pub async fn run(mut self, is_wanted: impl Fn() -> bool) -> Result<(), CutError> {
-        let (mut failure_count, mut waiting_since_ms) = (0, clock::monotonic_ms());
+        let mut waiting_since_ms = clock::monotonic_ms();
         let result = loop {
             if !is_wanted() {
                 break Ok(());
             }
-            let doublings = (failure_count + 1u32).saturating_sub(CUT_SHORT_ATTEMPTS);
-            let pause_ms = (CUT_PAUSE_MS << doublings).min(CUT_PAUSE_MS_MAX);
-            match self.attempt(pause_ms).await {
+            let result = self.attempt().await;
+            let pause_ms = self.pause_ms();
+            match result {
                 Ok(()) => return Ok(()),
                 Err(_) if self.node.has_stopped() => {
                     break Err(CutError::Failed("the node is stopping".into()));
@@ -117,8 +138,9 @@ impl<'n> Coordinator<'n> {
                 Err(Setback::Wait(..)) => {}
                 Err(Setback::Failed(reason)) => {
                     tracing::debug!("no cut with a pause of {pause_ms} ms: {reason}");
-                    (failure_count, waiting_since_ms) = (failure_count + 1, clock::monotonic_ms());
-                    if failure_count == CUT_ATTEMPTS_MAX {
+                    self.failure_count += 1;
+                    waiting_since_ms = clock::monotonic_ms();
+                    if self.failure_count == CUT_ATTEMPTS_MAX {
                         break Err(CutError::Failed(reason));
                     }
                 }
@@ -140,9 +162,14 @@ impl<'n> Coordinator<'n> {
         let mut message = self.node.request_header(PeerCall::BackupCut);
         message.put_slice(request.to_string().as_bytes());
         let response = self.node.call_node(node, message);
+        let timeout_ms = match request {
+            CutRequest::Drain { .. } | CutRequest::Hold { .. } => {
+                CUT_CALL_TIMEOUT_MS.max(self.pause_ms())
+            }
+            _ => CUT_CALL_TIMEOUT_MS,
+        };
         async move {
-            let response =
-                net::with_timeout(Duration::from_millis(CUT_CALL_TIMEOUT_MS), response).await;
+            let response = net::with_timeout(Duration::from_millis(timeout_ms), response).await;
             let response = response.and_then(Result::ok).ok_or(CallFailure::Silent)?;
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let refusal = || CallFailure::Refused(text(response.get(1..).unwrap_or_default()));
@@ -171,9 +198,14 @@ impl<'n> Coordinator<'n> {
         try_join_all(parties.iter().enumerate().map(call)).await
     }
 
-    async fn attempt(&mut self, pause_ms: u64) -> Result<(), Setback> {
+    async fn attempt(&mut self) -> Result<(), Setback> {
         let (id, purpose) = (self.id, self.purpose);
         let attendance = self.find_parties().await?;
+        self.round_trip_ms = Some(
+            attendance
+                .round_trip_ms
+                .min(self.round_trip_ms.unwrap_or(u64::MAX)),
+        );
         let parties = &attendance.parties;
         for party in parties {
             if !self.recorders.contains(&party.recorder) {
@@ -192,7 +224,7 @@ impl<'n> Coordinator<'n> {
             let reason = "another checkpoint does not end".into();
             return Err(Setback::Wait(CutError::Failed(reason), CUT_RESERVE_WAIT_MS));
         }
-        let ends = match self.pause_and_start(&attendance, pause_ms).await {
+        let ends = match self.pause_and_start(&attendance).await {
             Ok(ends) => ends,
             Err(reason) => {
                 let resume = CutRequest::Resume { id };
@@ -227,16 +259,14 @@ impl<'n> Coordinator<'n> {
         }
     }
 
-    async fn pause_and_start(
-        &self,
-        attendance: &Attendance,
-        pause_ms: u64,
-    ) -> Result<Vec<LogEnd>, String> {
+    async fn pause_and_start(&self, attendance: &Attendance) -> Result<Vec<LogEnd>, String> {
         let Attendance {
             parties,
             down_groups,
             has_all_groups,
+            ..
         } = attendance;
+        let pause_ms = self.pause_ms();
         let (id, groups) = (self.id, SlotSet::all().difference(down_groups));
         // A checkpoint that starts in vain delays the next attempt, so the last two rounds get a quarter of the pause.
         let start_deadline = Deadline::in_ms(pause_ms * 3 / 4);
@@ -286,9 +316,10 @@ impl<'n> Coordinator<'n> {
         let groups = BTreeSet::from_iter(self.node.map().ids().chain([own_group]));
         let offers = join_all(groups.iter().map(|group| self.collect_offers(*group))).await;
         let (mut parties, mut has_all_groups, mut down_groups) = (Vec::new(), true, Vec::new());
+        let mut round_trip_ms = 0;
         for (group, offers) in groups.into_iter().zip(offers) {
             let offers = offers.map_err(|error| Setback::Wait(error, 0))?;
-            match offers.iter().find(|(_, offer)| offer.is_leader) {
+            match offers.iter().find(|member| member.offer.is_leader) {
                 None if group == own_group => {
                     return Err(Setback::Wait(CutError::NoLeader, CUT_LEADER_WAIT_MS));
                 }
@@ -297,13 +328,20 @@ impl<'n> Coordinator<'n> {
                     has_all_groups = false;
                     down_groups.push(group);
                 }
-                Some((_, offer)) if !offer.has_slots => {}
-                Some((leader, _)) => match self.choose_recorder(group, &offers) {
-                    Some(recorder) => parties.push(Party {
-                        group,
-                        leader: leader.clone(),
-                        recorder: recorder.clone(),
-                    }),
+                Some(leader) if !leader.offer.has_slots => {}
+                Some(leader) => match self.choose_recorder(group, &offers) {
+                    Some(recorder) => {
+                        // The offers are sorted by their round trips.
+                        let members = [leader, recorder, &offers[offers.len() / 2]];
+                        round_trip_ms = members.iter().fold(round_trip_ms, |longest, member| {
+                            longest.max(member.round_trip_ms)
+                        });
+                        parties.push(Party {
+                            group,
+                            leader: leader.address.clone(),
+                            recorder: recorder.address.clone(),
+                        });
+                    }
                     None => has_all_groups = false,
                 },
             }
@@ -326,24 +364,30 @@ impl<'n> Coordinator<'n> {
             parties,
             down_groups: SlotSet::from_slots(down_groups),
             has_all_groups,
+            round_trip_ms,
         })
     }
 
-    async fn collect_offers(&self, group: u16) -> Result<Vec<(NodeAddress, Offer)>, CutError> {
+    /// Returns the fastest first.
+    async fn collect_offers(&self, group: u16) -> Result<Vec<MemberOffer>, CutError> {
         let request = CutRequest::Offer {
             purpose: self.purpose,
         };
         let (members, leader) = (self.node.members_of(group), self.node.leader_of(group));
-        let responses = join_all(
-            members
-                .iter()
-                .map(|(_, address)| self.call(address, &request)),
-        )
-        .await;
+        let started_ms = clock::monotonic_ms();
+        let call = |address| {
+            let response = self.call(address, &request);
+            async move { (response.await, clock::monotonic_ms() - started_ms) }
+        };
+        let responses = join_all(members.iter().map(|(_, address)| call(address))).await;
         let mut offers = Vec::new();
-        for (member, response) in members.into_iter().zip(responses) {
+        for (member, (response, round_trip_ms)) in members.into_iter().zip(responses) {
             match response {
-                Ok(text) => offers.extend(Offer::parse(&text).map(|offer| (member.1, offer))),
+                Ok(text) => offers.extend(Offer::parse(&text).map(|offer| MemberOffer {
+                    address: member.1,
+                    offer,
+                    round_trip_ms,
+                })),
                 // A tool has already left such a group out.
                 Err(CallFailure::Refused(_))
                     if leader == Some(member) && self.group_count.is_none() =>
@@ -353,27 +397,30 @@ impl<'n> Coordinator<'n> {
                 Err(_) => {}
             }
         }
+        offers.sort_by_key(|member| member.round_trip_ms);
         Ok(offers)
     }
 
     /// A leader's backup is written by the other leaders. A follower makes one if its own folder lacks it, and so
-    /// prefers the members that are in the same position.
+    /// prefers the members that are in the same position. Among equals, the nearest records.
     fn choose_recorder<'o>(
         &self,
         group: u16,
-        offers: &'o [(NodeAddress, Offer)],
-    ) -> Option<&'o NodeAddress> {
+        offers: &'o [MemberOffer],
+    ) -> Option<&'o MemberOffer> {
         let (is_own_group, leads) = (
             group == self.node.group().id(),
             self.node.is_leader_with_quorum(),
         );
         offers
             .iter()
-            .filter(|(address, offer)| {
+            .rev()
+            .filter(|MemberOffer { address, offer, .. }| {
                 offer.interest > Interest::None
                     && (!is_own_group || *address == self.node.cluster.address)
             })
-            .max_by_key(|(_, offer)| (leads && offer.is_leader, offer.interest, offer.is_leader))
-            .map(|(address, _)| address)
+            .max_by_key(|MemberOffer { offer, .. }| {
+                (leads && offer.is_leader, offer.interest, offer.is_leader)
+            })
     }
 }
