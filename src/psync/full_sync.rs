@@ -16,8 +16,9 @@ use crate::data::rdb::{
 };
 use crate::data::value::chunk::{ChunkReader, EntryRecord, Record};
 use crate::data::value::{ByteReader, Value, ValueRef, string_from_serialized};
+use crate::raft::{epoch_of, group_of};
 use crate::rt;
-use crate::storage::backup_store::{BackupMetadata, CUT_FIELD, SLOTS_FIELD};
+use crate::storage::backup_store::{BackupMetadata, CUT_FIELD, ORIGIN_FIELD, Origin, SLOTS_FIELD};
 use crate::storage::checkpoint::{CheckpointReader, Store};
 
 use super::pipe::PipeWriter;
@@ -45,6 +46,8 @@ pub enum Destination {
 pub struct SnapshotJob {
     destination: Destination,
     receiver: TargetServer,
+    /// 0 on a member that has only just joined.
+    cluster_id: u64,
     has_functions: bool,
     /// The Raft group's slots at the time of the request. The snapshot fails if the checkpoint records other slots in
     /// its catalog (the replicated state other than keys), which is read only after the keys.
@@ -68,11 +71,28 @@ pub fn check_keyspace_complete(catalog: &Catalog) -> Result<(), String> {
     }
 }
 
+/// The origin of a snapshot of `checkpoint`.
+pub fn origin_of(cluster_id: u64, checkpoint: &CheckpointReader) -> Origin {
+    let term = checkpoint.origin().term;
+    Origin {
+        cluster_id,
+        group: group_of(term),
+        epoch: epoch_of(term),
+        index: checkpoint.index(),
+    }
+}
+
 impl SnapshotJob {
-    pub fn new(destination: Destination, receiver: TargetServer, catalog: &Catalog) -> SnapshotJob {
+    pub fn new(
+        destination: Destination,
+        receiver: TargetServer,
+        cluster_id: u64,
+        catalog: &Catalog,
+    ) -> SnapshotJob {
         SnapshotJob {
             destination,
             receiver,
+            cluster_id,
             has_functions: catalog.libraries().next().is_some(),
             slots: catalog.owned_slots().clone(),
             cut: None,
@@ -168,9 +188,11 @@ impl SnapshotJob {
             self.slots.to_string(),
             self.cut.unwrap_or_default().to_string(),
         );
+        let origin = origin_of(self.cluster_id, &scan).to_string();
         let aux = [
             (SLOTS_FIELD, &slots[..]),
             (CUT_FIELD, &cut),
+            (ORIGIN_FIELD, &origin),
             ("redis-ver", REDIS_VERSION),
             ("redis-bits", "64"),
             ("ctime", &now_s),
@@ -180,6 +202,9 @@ impl SnapshotJob {
         let is_present = |(name, _): &(&str, &str)| match *name {
             SLOTS_FIELD => !has_all_slots,
             CUT_FIELD => !has_all_slots && self.cut.is_some(),
+            ORIGIN_FIELD => {
+                self.cluster_id != 0 && !matches!(self.destination, Destination::Replica { .. })
+            }
             _ => true,
         };
         let aux = &Vec::from_iter(aux.into_iter().filter(is_present));
@@ -312,7 +337,7 @@ mod tests {
         let is_written = |catalog: &Catalog| {
             let mut writer =
                 FileWriter::new(RdbFormat::ForServer(TargetServer::Lossless), false, &[]);
-            let job = SnapshotJob::new(Destination::Backup, TargetServer::Lossless, catalog);
+            let job = SnapshotJob::new(Destination::Backup, TargetServer::Lossless, 1, catalog);
             job.write_catalog(catalog, &mut writer).is_ok()
         };
         let (mut catalog, mut command) = (Catalog::default(), Vec::new());

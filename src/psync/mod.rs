@@ -43,7 +43,7 @@ use translate::translate;
 
 pub use commands::{REPLCONF_SLOTS_OPTION, SyncRequest, insert_replica_fields, replconf};
 pub use cut::{CutCallback, CutCheckpoint, CutTicket, REPLCONF_CUT_OPTION};
-pub use full_sync::GROUPS_FORMING_ERROR;
+pub use full_sync::{GROUPS_FORMING_ERROR, origin_of};
 pub use pipe::{Pipe, PipeReader};
 pub use primary::{
     CheckpointProvider, Message, Primary, SyncOutput, check_can_snapshot, stream_backup,

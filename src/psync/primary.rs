@@ -44,6 +44,9 @@ pub trait CheckpointProvider {
     /// Whether this node's data differs from the majority's.
     fn is_quarantined(&self) -> bool;
 
+    /// 0 until it is known.
+    fn cluster_id(&self) -> u64;
+
     fn store(&self) -> Arc<Store>;
 
     /// Requests a new checkpoint, and calls `done` once it is complete. A checkpoint that is already in progress does
@@ -171,7 +174,8 @@ impl Primary {
                 check_can_snapshot(source, catalog)
                     .map_err(|error| Error::new(format!("ERR {error}")))?;
                 let destination = Destination::Client { eof_mark };
-                let snapshot = SnapshotJob::new(destination, receiver, catalog);
+                let snapshot =
+                    SnapshotJob::new(destination, receiver, source.cluster_id(), catalog);
                 if let Some(ticket) = ticket {
                     return Ok(SyncOutput {
                         snapshot: Some(send_snapshot_of_cut(snapshot, source, ticket)),
@@ -205,8 +209,8 @@ impl Primary {
                     eof_mark,
                     uses_psync,
                 };
-                let snapshot =
-                    (!is_partial).then(|| SnapshotJob::new(destination, receiver, catalog));
+                let snapshot = (!is_partial)
+                    .then(|| SnapshotJob::new(destination, receiver, source.cluster_id(), catalog));
                 // Errors get the prefix `LOADING`, which makes a Redis replica retry.
                 (snapshot, Some(replica), "LOADING")
             }
@@ -229,9 +233,15 @@ pub fn stream_backup(
     reader: CheckpointReader,
     slots: SlotSet,
     cut: Option<u64>,
+    cluster_id: u64,
     catalog: &Catalog,
 ) -> Result<Pipe, String> {
-    let snapshot = SnapshotJob::new(Destination::Backup, TargetServer::Lossless, catalog);
+    let snapshot = SnapshotJob::new(
+        Destination::Backup,
+        TargetServer::Lossless,
+        cluster_id,
+        catalog,
+    );
     let (pipe, writer) = Pipe::new();
     snapshot
         .in_cut(cut, slots)

@@ -1,13 +1,17 @@
 //! `quorate backup`: writes a snapshot with users and settings to a folder or bucket, and prunes old backups. A
 //! partitioned cluster gets one file per Raft group. Anything that a backup lacks is reported as an *omission*.
 
+use std::collections::BTreeSet;
+
 use clap::Command;
 
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, version_of_setting};
 use crate::data::rdb::AUX_FIELDS_RDB_VERSION;
 use crate::net::resp_client::Info;
-use crate::storage::backup_store::{BackupMetadata, FileAccess, Location, WRITE_ERROR_PREFIX};
+use crate::storage::backup_store::{
+    BackupMetadata, Content, FileAccess, Inventory, LabelCache, Location, WRITE_ERROR_PREFIX,
+};
 
 use super::arguments::Arguments;
 use super::cut::{self, ATTEMPT_INTERVAL};
@@ -15,7 +19,7 @@ use super::export::{abort_uploads_on_signal, copy_snapshot};
 use super::options::{option, positional, with_server_options};
 use super::outcome::{Failure, Omissions};
 use super::output::{errln, outln};
-use super::snapshot::{NO_GROUP_ERROR, SnapshotSource, SyncError, omit_group};
+use super::snapshot::{NO_GROUP_ERROR, Product, SnapshotSource, SyncError, omit_group};
 use super::{EntryPoint, Tool};
 
 pub const TOOL: Tool = Tool {
@@ -43,7 +47,7 @@ const ACL_MAJOR_VERSION_MIN: u32 = 6;
 fn define_arguments(command: Command) -> Command {
     let folder = "A folder, or s3://bucket/folder, configured by the standard AWS variables\n\
                   (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY, ..)";
-    let keep = "Remove older backups, so that N remain of each slot; not after one that ends with status 3";
+    let keep = "Remove this cluster's older backups, so that N remain of each slot; not after one that ends with status 3";
     with_server_options(command.args([
         positional("FOLDER", folder),
         option("--from", "SERVER", "The server to back up").required(true),
@@ -77,11 +81,39 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if written.is_empty() {
         return Err(NO_GROUP_ERROR.into());
     }
-    for (slots, name, may_lag) in written {
-        // A node without a quorum may have older data than the backups that pruning would remove.
-        if let Some(keep) = keep.filter(|_| !may_lag) {
-            location.prune(&slots, keep as usize, &name)?;
-        }
+    keep.map_or(Ok(()), |keep| {
+        prune(&location, &written, keep as usize).map_err(Failure::from)
+    })
+}
+
+/// Prunes the backups of the cluster that the `written` files are from.
+fn prune(location: &Location, written: &[WrittenBackup], keep: usize) -> Result<(), String> {
+    let (mut labels, mut other_owners) = (LabelCache::default(), BTreeSet::new());
+    // A node without a quorum may have older data than the backups that pruning would remove.
+    for (slots, name, _) in written.iter().filter(|(_, _, may_lag)| !may_lag) {
+        let inventory = Inventory::list(location, &mut labels)?;
+        let mut files = inventory.files().iter();
+        // Another process has pruned the location since.
+        let Some(file) = files.find(|file| (&file.slots, &file.name) == (slots, name)) else {
+            continue;
+        };
+        let owner = match &file.content {
+            Content::Labelled(label) => label.owner(),
+            Content::Inaccessible(reason) | Content::Damaged(reason) => {
+                return Err(format!(
+                    "--keep must read the backups to tell their cluster: {}: {reason}",
+                    file.path.display()
+                ));
+            }
+        };
+        let mut backups = inventory.of_owner(owner);
+        backups.prune(slots, keep, name)?;
+        other_owners.append(&mut backups.other_owners);
+    }
+    for owner in other_owners {
+        errln!(
+            "the backups of cluster {owner} are kept, and restore needs --cluster while they are there"
+        );
     }
     Ok(())
 }
@@ -173,12 +205,30 @@ fn write_group_backup(
     Ok(name)
 }
 
+/// Returns `INFO raft`, once the node knows the id that labels its backup. A member learns it just after it has joined.
+fn await_cluster_id(source: &mut SnapshotSource) -> Result<Info, String> {
+    for _ in 0..ATTEMPTS_MAX {
+        let info = Info::from_reply(&source.link.call(&["INFO", "raft"])?);
+        let is_known = |id: &str| id.bytes().any(|digit| digit != b'0');
+        if source.product != Product::Quorate || info.field("raft_cluster_id").is_none_or(is_known)
+        {
+            return Ok(info);
+        }
+        std::thread::sleep(ATTEMPT_INTERVAL);
+    }
+    Err(format!(
+        "{} does not know its cluster id yet: ask another node",
+        source.link.endpoint
+    ))
+}
+
 /// Fetches the users and the cluster-wide settings. If the server refuses either, that is recorded in `omissions`.
 fn fetch_metadata(
     source: &mut SnapshotSource,
     omissions: &mut Omissions,
 ) -> Result<BackupMetadata, String> {
     let mut metadata = BackupMetadata::default();
+    let info = await_cluster_id(source)?;
     match source.link.call(&["ACL", "LIST"])?.into_result() {
         Ok(lines) => {
             for line in lines.items() {
@@ -196,7 +246,6 @@ fn fetch_metadata(
             // Save only the settings that exist at the current cluster version (the feature level that all nodes
             // support). Otherwise, after a downgrade, the older release would report the newer settings as omissions
             // when it restores this backup.
-            let info = Info::from_reply(&source.link.call(&["INFO", "raft"])?);
             let version = info
                 .text("raft_cluster_version")
                 .parse()

@@ -40,6 +40,7 @@ mod aof;
 mod archive;
 mod arguments;
 mod backup;
+mod backup_choice;
 mod bookmark;
 mod cert;
 mod check_config;

@@ -1,23 +1,19 @@
 //! `quorate restore`: loads a backup, with its users and cluster-wide settings, into a new data directory or an empty
 //! cluster. A cluster of several Raft groups has one backup file per group.
 
-use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::cell::RefCell;
 
 use clap::Command;
 
-use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
 use crate::net::resp_client::{Endpoint, Reply};
-use crate::storage::archive::GroupFolder;
-use crate::storage::backup_store::{
-    BackupMetadata, Location, missing_slots, parse_slots, read_cut_id,
-};
+use crate::storage::backup_store::{BackupMetadata, missing_slots, parse_slots};
 
 use super::archive::restore as from_archive;
 use super::arguments::Arguments;
+use super::backup_choice::{self, CLUSTER_OPTION};
 use super::cut::MIXED_CUTS_OMISSION;
 use super::filter::Filter;
 use super::import::{AuxFields, Source, TIMEOUT, import_into_directory};
@@ -45,9 +41,6 @@ reaches exactly that position, or fails and names the nearest ones.",
     run: EntryPoint::Parsed(run),
 };
 
-/// Extensions by which an S3 path is recognized as a file rather than a folder.
-const FILE_EXTENSIONS: [&str; 3] = [".rdb", ".gz", ".zst"];
-
 fn define_arguments(command: Command) -> Command {
     let backup = "A file (also .gz or .zst), one for each group, - for standard input, or a folder or\n\
                   s3://bucket/folder, of which the newest backup is taken";
@@ -58,6 +51,7 @@ fn define_arguments(command: Command) -> Command {
         positional("BACKUP", backup).num_args(1..),
         option("--dir", "DIRECTORY", "The new data directory"),
         option("--to", "SERVER", "A node of the empty cluster"),
+        backup_choice::cluster_option(),
         option(
             "--slots",
             "FIRST-LAST",
@@ -69,27 +63,30 @@ fn define_arguments(command: Command) -> Command {
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let wanted = requested_slots(arguments)?;
     if from_archive::is_requested(arguments) {
+        if arguments.has(CLUSTER_OPTION) {
+            return Err(format!("{CLUSTER_OPTION} chooses among backups: of an archive, name the subfolder cluster-ID").into());
+        }
         return from_archive::run(arguments, wanted);
     }
-    let has_mixed_cuts = Cell::new(false);
+    // What the choice of files leaves out, which is known before the load.
+    let shortcomings = RefCell::new(Vec::new());
     let finish = |target: &Endpoint, aux: &AuxFields, omissions: &mut Omissions| {
-        if has_mixed_cuts.get() {
-            omissions.add_once(MIXED_CUTS_OMISSION);
+        for reason in shortcomings.take() {
+            omissions.add_once(reason);
         }
         apply_metadata(target, aux, omissions)
     };
     let open = || {
         let mut backups = Vec::new();
         for argument in &arguments.positional {
-            backups.extend(locate_backups(
-                argument,
-                wanted.as_ref(),
-                arguments,
-                "restoring",
-            )?);
+            let choice = backup_choice::choose(argument, wanted.as_ref(), arguments, "restoring")?;
+            backups.extend(choice.files);
+            shortcomings.borrow_mut().extend(choice.omission);
         }
         let source = Source::from_files(arguments, &backups)?;
-        has_mixed_cuts.set(wanted.is_none() && source.has_mixed_cuts());
+        if wanted.is_none() && source.has_mixed_cuts() {
+            shortcomings.borrow_mut().push(MIXED_CUTS_OMISSION);
+        }
         // The files of a multi-part AOF are one backup.
         let files = if backups.len() == 1 {
             1
@@ -182,68 +179,6 @@ fn check_empty(pipeline: &mut Pipeline) -> Result<(), String> {
         }
     }
     pipeline.check_group_slots()
-}
-
-/// Resolves an argument to the file it names, or to the newest backups in a folder, with the slots to load from each.
-/// Each choice is printed after `verb`.
-pub fn locate_backups(
-    argument: &str,
-    wanted: Option<&SlotSet>,
-    arguments: &Arguments,
-    verb: &str,
-) -> Result<Vec<(PathBuf, SlotSet)>, String> {
-    let is_file = match Path::new(argument).metadata() {
-        Ok(found) => !found.is_dir(),
-        Err(_) => FILE_EXTENSIONS
-            .iter()
-            .any(|extension| argument.ends_with(extension)),
-    };
-    if is_file || argument == "-" {
-        return Ok(vec![(argument.into(), wanted.cloned().unwrap_or_default())]);
-    }
-    let location = Location::parse(argument)?;
-    let now_s = clock::now_ms() / 1000;
-    let mut newest = location.plan_restore(wanted, now_s)?;
-    if wanted.is_none()
-        && !arguments.has(ALLOW_PARTIAL)
-        && let Some(complete) = location.newest_complete_backup(now_s)?
-        && complete != newest.files
-        && newest
-            .files
-            .iter()
-            .any(|(path, _)| read_cut_id(path).is_some())
-    {
-        for (path, _) in newest.files.iter().filter(|file| !complete.contains(file)) {
-            let path = path.display();
-            errln!(
-                "skipping {path}: its backup lacks a group; {ALLOW_PARTIAL} takes each group's newest file"
-            );
-        }
-        newest.files = complete;
-    }
-    if newest.files.is_empty() {
-        if GroupFolder::find_all(&location).is_ok_and(|groups| !groups.is_empty()) {
-            return Err(format!(
-                "{argument} is an archive: quorate restore needs --until TIME, --until latest or --before-index N"
-            ));
-        }
-        let qualifier = wanted.map_or(String::new(), |slots| format!(" of slots {slots}"));
-        return Err(format!("{argument}: no backup{qualifier} found"));
-    }
-    for path in &newest.future_dated {
-        let path = path.display();
-        errln!("skipping {path}: it is dated in the future; name the file to restore it");
-    }
-    for (path, slots) in &newest.files {
-        let name = path.strip_prefix(location.path("")).unwrap_or(path);
-        match wanted {
-            Some(_) => outln!("{verb} slots {slots} from {}", name.display()),
-            None => outln!("{verb} {}", name.display()),
-        }
-    }
-    // The slots recorded in a file take precedence over its folder's name.
-    let part = |(path, slots)| (path, wanted.map_or(SlotSet::all(), |_| slots));
-    Ok(newest.files.into_iter().map(part).collect())
 }
 
 /// Applies the backup's cluster-wide settings and ACL users to the target.

@@ -1,7 +1,7 @@
 //! `quorate verify`: checks that a file is intact, and holds only data that quorate supports.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Command;
 
@@ -11,10 +11,11 @@ use crate::data::rdb::{Item, read_value};
 use crate::data::value::EncodingLimits;
 use crate::net::resp::parse_int;
 use crate::storage::backup_store::{
-    SLOTS_FIELD, is_s3_url, missing_slots, parse_slots, read_cut_id,
+    self, Label, SLOTS_FIELD, is_s3_url, missing_slots, parse_slots,
 };
 
 use super::arguments::Arguments;
+use super::backup_choice::{self, Choice, NO_BACKUP_ERROR};
 use super::cut::MIXED_CUTS_OMISSION;
 use super::groups::record_missing_slots;
 use super::input::open_all;
@@ -24,7 +25,6 @@ use super::outcome::{Failure, Omissions};
 use super::output::outln;
 use super::records::{InputRecord, each_record};
 use super::replay::{is_ignored_command, resolve_aof_command};
-use super::restore::locate_backups;
 use super::{EntryPoint, Tool, manifest};
 
 pub const TOOL: Tool = Tool {
@@ -38,14 +38,21 @@ types, commands and databases that quorate does not have. It runs no command and
 };
 
 fn define_arguments(command: Command) -> Command {
-    with_file_only_options(command.arg(positional("FILE", "The file; - for standard input; or a folder, for the backups that restore would take from it")))
+    let file = "The file; - for standard input; or a folder, for the backups that restore would take from it";
+    with_file_only_options(
+        command.args([positional("FILE", file), backup_choice::cluster_option()]),
+    )
 }
 
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut omissions = Omissions::default();
     let argument = &arguments.positional[0];
-    let paths = locate_files(argument, arguments)?;
+    let Choice { files, omission } = locate_files(argument, arguments)?;
+    omission
+        .into_iter()
+        .for_each(|reason| omissions.add_once(reason));
+    let paths = Vec::from_iter(files.into_iter().map(|(path, _)| path));
     let mut held = Vec::new();
     let inputs = paths
         .iter()
@@ -73,7 +80,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     if paths != [Path::new(argument)] {
         let missing = missing_slots(&held)
             .map_err(|twice| format!("two of the backups hold slots {twice}"))?;
-        let cuts = Vec::from_iter(paths.iter().map(|path| read_cut_id(path)));
+        let cuts = Vec::from_iter(paths.iter().map(|path| Label::of_file(path)?.cut));
         if cuts.iter().any(|cut| *cut != cuts[0]) {
             omissions.add_once(MIXED_CUTS_OMISSION);
         }
@@ -90,18 +97,18 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// The argument itself, unless it is a folder of backups.
-fn locate_files(argument: &str, arguments: &Arguments) -> Result<Vec<PathBuf>, String> {
+fn locate_files(argument: &str, arguments: &Arguments) -> Result<Choice, String> {
     let path = Path::new(argument);
-    let as_file = || Ok(vec![path.into()]);
+    let as_file = || backup_choice::single_file(argument, None, arguments);
     let is_aof = matches!(manifest::find(path), Ok(Some(_)));
     if is_aof || !path.is_dir() && !is_s3_url(path) {
         return as_file();
     }
-    match locate_backups(argument, None, arguments, "verifying") {
-        Ok(backups) => Ok(backups.into_iter().map(|(path, _)| path).collect()),
+    match backup_choice::choose(argument, None, arguments, "verifying") {
+        Ok(choice) => Ok(choice),
         // An object may have any name.
-        Err(_) if is_s3_url(path) => as_file(),
-        Err(reason) if !reason.ends_with("no backup found") => Err(reason),
+        Err(_) if is_s3_url(path) && backup_store::open(path).is_ok() => as_file(),
+        Err(reason) if is_s3_url(path) || !reason.ends_with(NO_BACKUP_ERROR) => Err(reason),
         Err(reason) => Err(manifest::find(path)
             .err()
             .map_or(reason.clone(), |other| format!("{reason}\n{other}"))),

@@ -95,6 +95,9 @@ pub const RDB_PART_BYTES: usize = 1024 * 1024;
 /// age.
 pub const BACKUP_CLOCK_SKEW_S_MAX: u64 = 300;
 
+/// How many backups are opened at once to read their labels. At 50 ms a request, a year of hourly ones takes 14 s.
+pub const BACKUP_LABEL_READERS_MAX: usize = 32;
+
 /// The maximum number of arguments in a request, as in Redis 7. The query buffer limit is reached long before.
 pub const ARGS_MAX: usize = i32::MAX as usize;
 

@@ -454,15 +454,15 @@ fn write_backup_metrics(page: &mut MetricsWriter, snapshot: &MetricsSnapshot) {
     let Some(backup) = &snapshot.persistence.backup else {
         return;
     };
-    let age_ms = (snapshot.server.now_us / 1000).saturating_sub(backup.last_ms);
+    let age_s = (snapshot.server.now_us / 1_000_000).saturating_sub(backup.stored.last_s);
     #[rustfmt::skip]
     let gauges = [
-        ("last_timestamp_seconds", "Unix time of the newest backup in backup-dir; 0: none.", backup.last_ms / 1000),
-        ("last_age_seconds", "Age of the newest backup in seconds.", age_ms / 1000),
+        ("last_timestamp_seconds", "Unix time of the newest backup in backup-dir that restore would take; 0: none.", backup.stored.last_s),
+        ("last_age_seconds", "Age of the newest backup in seconds.", age_s),
         ("interval_seconds", "The backup-every setting.", backup.interval_s),
-        ("last_size_bytes", "Size of the newest backup in bytes.", backup.last_bytes),
+        ("last_size_bytes", "Size of the newest backup in bytes.", backup.stored.last_bytes),
         ("last_status", "0 while this node fails to write or list backups, else 1.", backup.error.is_none().into()),
-        ("future_files", "Backups in backup-dir that are dated in the future.", backup.future_dated_files),
+        ("future_files", "Backups in backup-dir that are dated in the future.", backup.stored.future_dated_files),
         ("in_progress", "Whether this node is writing a backup.", backup.is_running.into()),
     ];
     write_prefixed_gauges(page, "quorate_backup_", &gauges);

@@ -44,7 +44,7 @@ pub use rate::{Rate, Rates};
 pub use request_latency::{RequestLatencies, RequestSample};
 pub use snapshot::{
     ArchiveInfo, BackupInfo, ClientsInfo, CpuInfo, Fields, HealthInfo, KeyspaceInfo, MemoryInfo,
-    MetricsSnapshot, PersistenceInfo, ServerInfo, StatsInfo, redis_mode,
+    MetricsSnapshot, PersistenceInfo, ServerInfo, StatsInfo, StoredBackups, redis_mode,
 };
 pub use stages::{Stage, StageLatencies};
 pub use timing::{Timing, short_request_bytes_max};

@@ -207,9 +207,15 @@ pub(super) fn write_persistence(snapshot: &MetricsSnapshot, lines: &mut InfoWrit
     if let Some(backup) = &persistence.backup {
         lines
             .add_flag("backup_in_progress", backup.is_running)
-            .add("backup_last_time", backup.last_ms / 1000)
-            .add("backup_last_bytes", backup.last_bytes)
-            .add("backup_future_files", backup.future_dated_files)
+            .add("backup_last_time", backup.stored.last_s)
+            .add("backup_last_bytes", backup.stored.last_bytes)
+            .add("backup_last_cut", backup.stored.last_cut.unwrap_or(0))
+            .add_flag("backup_last_complete", backup.stored.is_complete)
+            .add(
+                "backup_restore_trouble",
+                backup.stored.objection.as_deref().unwrap_or_default(),
+            )
+            .add("backup_future_files", backup.stored.future_dated_files)
             .add("backup_last_status", ok(backup.error.is_some()))
             .add(
                 "backup_trouble",

@@ -244,16 +244,28 @@ impl ArchiveInfo {
     }
 }
 
+/// What a restore would make of a node's `backup-dir`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredBackups {
+    /// The Unix time of the backup that it would take for this group's slots, from any node; 0 if there is none.
+    pub last_s: u64,
+    pub last_bytes: u64,
+    /// The id of that backup's instant, which the other groups' files must share.
+    pub last_cut: Option<u64>,
+    /// Whether the location also has those files.
+    pub is_complete: bool,
+    /// Why it would refuse, ask, or end with status 3.
+    pub objection: Option<String>,
+    /// The number of this group's backups whose date is in the future.
+    pub future_dated_files: u64,
+}
+
 /// Backups that a node makes on a schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupInfo {
     /// A backup is being written.
     pub is_running: bool,
-    /// The Unix time of the newest backup in `backup-dir`, from any node; 0 if none is known.
-    pub last_ms: u64,
-    pub last_bytes: u64,
-    /// The number of backups in `backup-dir` whose timestamp is in the future.
-    pub future_dated_files: u64,
+    pub stored: StoredBackups,
     /// The time between scheduled backups (the `backup-every` setting).
     pub interval_s: u64,
     /// The error that prevents writing a backup or pruning old ones.

@@ -1,25 +1,35 @@
 //! The cluster id, which all members share. The bootstrapping node generates it before there are other members, and
-//! members that join later learn it from each other. Once a node knows the id, it never changes it.
+//! members that join later learn it from each other. Once a member knows the id, it never changes it.
 //!
 //! The id is generated before the bootstrap, but takes effect only if that succeeds: in the meantime another cluster,
 //! with its own id, may add this node.
 //!
 //! If the bootstrapping node is lost before any member has learned the id, the leader assigns a new one.
+//!
+//! Backups and archives belong to a cluster id. So a copy of a standalone node's directory starts a cluster with a new id,
+//! and leaves those of the original alone.
 
 use std::cell::Cell;
 use std::io;
+use std::path::Path;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::base::error::Fatal;
 use crate::raft::{Group, Member};
 use crate::rt;
+use crate::storage::backup_store::LABELLING_CLUSTER_BIT;
 use crate::storage::log::meta::MetaStore;
 
 use super::membership::{Cluster, generate_id};
+use super::standalone::StandaloneState;
 
 /// The key of the cluster id in the node's local metadata store.
 const CLUSTER_ID_KEY: &str = "cluster-id";
+
+/// The key of the creation time of the log's folder, in Unix nanoseconds. Renames and restarts keep that time, and no
+/// tool that copies files can.
+const DIRECTORY_CREATED_KEY: &str = "directory-created";
 
 /// The initial and maximum intervals at which a node that does not know the cluster id asks the other members for it.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -59,6 +69,41 @@ impl ClusterId {
         Ok(cluster_id)
     }
 
+    /// Generates a new id if `directory` is a copy, and the node has always been alone. The members of a larger cluster
+    /// keep theirs, since each of them may be moved on its own. A file system that records no creation times hides a copy.
+    ///
+    /// # Errors
+    /// If the meta store cannot be written.
+    pub async fn renew_in_copy(
+        &self,
+        directory: &Path,
+        standalone: &StandaloneState,
+    ) -> Result<(), Fatal> {
+        let created = directory
+            .join("log")
+            .metadata()
+            .and_then(|found| found.created())
+            .ok();
+        let Some(created) = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) else {
+            return Ok(());
+        };
+        let created = created.as_nanos().to_le_bytes().to_vec();
+        match self.meta.get(DIRECTORY_CREATED_KEY) {
+            Some(stored) if stored == created => return Ok(()),
+            Some(_) if standalone.has_always_been_alone() => {
+                let (original, id) = (self.get(), generate());
+                self.adopt(id).await?;
+                tracing::warn!(
+                    "the data directory is a copy: it becomes cluster {id:x}, and leaves the backups and the archive of \
+                     cluster {original:x} alone"
+                );
+            }
+            _ => {}
+        }
+        let stored = self.meta.put(DIRECTORY_CREATED_KEY, created).await;
+        stored.map_err(|error| Fatal::Setup(format!("cannot write the meta store: {error}")))
+    }
+
     /// The id, or 0 if it is not known yet.
     pub fn get(&self) -> u64 {
         self.id.get()
@@ -81,7 +126,7 @@ impl ClusterId {
     pub async fn prepare(&self) -> Result<u64, Fatal> {
         match self.get() {
             0 => {
-                let generated = generate_id();
+                let generated = generate();
                 self.persist(generated).await?;
                 Ok(generated)
             }
@@ -118,6 +163,11 @@ impl ClusterId {
             .await;
         stored.map_err(|error| Fatal::Setup(format!("cannot persist the cluster id: {error}")))
     }
+}
+
+/// The id of a new cluster.
+pub fn generate() -> u64 {
+    generate_id() | LABELLING_CLUSTER_BIT
 }
 
 /// The id on a node's disk, if it has one.

@@ -57,8 +57,7 @@ const ROLE_ASSIGNED: u8 = 2;
 /// Key in the meta store: one byte, 1 if this node is a witness.
 const WITNESS_KEY: &str = "witness";
 
-/// Node and cluster ids have at most this many bits, so that clients that hold numbers as 64-bit floats read them
-/// exactly.
+/// Node ids have at most this many bits, so that clients that hold numbers as 64-bit floats read them exactly.
 const ID_BITS: u32 = 53;
 
 /// Interval between attempts to join or to catch up.
@@ -150,7 +149,7 @@ pub async fn reset_identity(
     cluster: Option<u64>,
 ) -> io::Result<()> {
     withheld_vote::clear(meta).await?;
-    cluster_id::replace(meta, cluster.unwrap_or_else(generate_id)).await?;
+    cluster_id::replace(meta, cluster.unwrap_or_else(cluster_id::generate)).await?;
     meta.put(NODE_ID_KEY, node_id.to_le_bytes().to_vec()).await
 }
 

@@ -2,6 +2,7 @@
 
 use crate::base::slot_set::SlotSet;
 
+use super::backup;
 use super::member::Member;
 use super::outages;
 use super::problem::{Kind, Problem};
@@ -61,6 +62,11 @@ pub(super) fn add_groups(report: &mut Report, survey: &Survey, lag_max: u64) {
         });
     }
     summarize(report, survey.seed.is_set("cluster_forming"));
+    let own = report
+        .groups
+        .iter()
+        .find(|group| group.id == survey.seed.group_id());
+    report.backup = own.and_then(|group| group.report.backup.clone());
     // A group without a leader has a problem of its own.
     for target in report
         .groups
@@ -112,6 +118,7 @@ fn summarize(report: &mut Report, is_forming: bool) {
     problems.extend(catalog_problems(groups));
     problems.extend(move_problems(groups));
     problems.extend(archive_problems(groups));
+    problems.extend(backup::match_groups(groups));
 }
 
 impl GroupStatus {

@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
+use super::backup::Backup;
 use super::groups::GroupStatus;
 use super::member::Member;
 use super::problem::Problem;
-use super::report::{Backup, Event, Report};
+use super::report::{Event, Report};
 use super::survey::InfoRecord;
 
 impl Report {
@@ -35,9 +36,9 @@ fn common_fields(report: &Report) -> Value {
     };
     let backup = |backup: &Backup| {
         json!({
-            "last_time": backup.time_s,
-            "last_age_seconds": backup.age_s,
-            "last_bytes": backup.bytes,
+            "last_time": backup.last.map(|file| file.time_s),
+            "last_age_seconds": backup.last.and_then(|file| file.age_s),
+            "last_bytes": backup.last.and_then(|file| file.bytes),
             "failing": backup.is_failing,
         })
     };

@@ -7,7 +7,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `survey` | the nodes' fields, and which nodes remain to be asked |
-//! | `report`, `member`, `outages`, `archive` | evaluate one Raft group |
+//! | `report`, `member`, `outages`, `archive`, `backup` | evaluate one Raft group |
 //! | `groups` | adds the problems that span groups |
 //! | `problem` | the kinds of problems, each with its next step |
 //! | `json` | renders a report |
@@ -19,6 +19,7 @@
 //! Not done here: background polling. An unobserved cluster sends no extra messages.
 
 mod archive;
+mod backup;
 mod collector;
 mod groups;
 mod json;
@@ -30,9 +31,10 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+pub use backup::Backup;
 pub use collector::SurveyCollector;
 pub use member::Member;
 pub use outages::Step;
 pub use problem::Health;
-pub use report::{Backup, Report};
+pub use report::Report;
 pub use survey::{InfoRecord, NOT_JOINED_MESSAGE, NodeInfo, ProbeError, Survey, client_address};

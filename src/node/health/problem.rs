@@ -82,6 +82,10 @@ kinds! {
     CLOCK_SKEW = "clock_skew", Degraded, "Synchronize the clocks, for example with NTP.";
     VOTE_WITHHELD = "vote_withheld", Degraded, "Start all voters, and wait until it has caught up.";
     BACKUP_FAILED = "backup_failed", Degraded, "Check its access to backup-dir; it retries by itself.";
+    BACKUP_MISSING = "backup_missing", Degraded, "Set backup-dir on a node of every group.";
+    BACKUP_INCOMPLETE = "backup_incomplete", Degraded, "Run quorate backup, which says what keeps the groups apart.";
+    BACKUP_UNCLEAR = "backup_unclear", Degraded,
+        "If this cluster has lost data, restore it. Otherwise move the files that you do not want out of backup-dir.";
     ARCHIVE_FAILED = "archive_failed", Degraded, "Check its access to archive-dir; it retries by itself.";
     ARCHIVE_LAGS = "archive_lags", Degraded, "Check the speed of archive-dir, and that the nodes can write to it.";
     ARCHIVE_GAP = "archive_gap", Degraded, "See with quorate log which times can be restored.";

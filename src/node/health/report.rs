@@ -7,6 +7,7 @@ use crate::base::limits::{EVENT_MERGE_MS, REPORT_EVENTS_MAX};
 use crate::base::metrics::HealthInfo;
 
 use super::archive::Archive;
+use super::backup::Backup;
 use super::groups::{self, GroupClaim, GroupStatus};
 use super::member::{Member, SelfReport};
 use super::outages;
@@ -40,15 +41,6 @@ pub struct Report {
     /// Empty unless the cluster has several Raft groups. If it does, the first three fields cover all groups, and the
     /// others describe the seed's.
     pub groups: Vec<GroupStatus>,
-}
-
-/// The newest scheduled backup. The optional fields are `None` until one has been made.
-pub struct Backup {
-    /// When the backup was made, in Unix seconds.
-    pub time_s: Option<u64>,
-    pub age_s: Option<u64>,
-    pub bytes: Option<u64>,
-    pub is_failing: bool,
 }
 
 /// A cluster event that a member has logged.
@@ -187,7 +179,7 @@ impl Report {
                 .non_empty("raft_leader_address")
                 .filter(|_| has_quorum(view, &responders)),
             needs_all_voters: view.text("durability") == "all",
-            backup: newest_backup(&responders),
+            backup: Backup::from_nodes(&responders),
             archive: Archive::from_nodes(&responders),
             claim: GroupClaim::from_node(view),
             ..Report::default()
@@ -225,6 +217,9 @@ impl Report {
         report
             .problems
             .extend(report.archive.iter().flat_map(Archive::problems));
+        report
+            .problems
+            .extend(report.backup.iter().flat_map(Backup::problem));
         if report.health() != Health::Unavailable {
             let problem = report.check_acknowledgements();
             report.leader.take_if(|_| {
@@ -395,23 +390,4 @@ fn newest_distinct_events(mut events: Vec<Event>) -> Vec<Event> {
         }
     }
     distinct
-}
-
-fn newest_backup(responders: &[&NodeInfo]) -> Option<Backup> {
-    let newest = responders
-        .iter()
-        .max_by_key(|node| node.number("backup_last_time"))?;
-    let time_s = Some(newest.number("backup_last_time")?).filter(|time_s| *time_s > 0);
-    // Use that node's clock, which also dated the backup.
-    let now_s = newest.number("server_time_usec").map(|us| us / 1_000_000);
-    Some(Backup {
-        time_s,
-        age_s: now_s
-            .zip(time_s)
-            .map(|(now, then)| now.saturating_sub(then)),
-        bytes: time_s.and(newest.number("backup_last_bytes")),
-        is_failing: responders
-            .iter()
-            .any(|node| node.text("backup_last_status") == "err"),
-    })
 }

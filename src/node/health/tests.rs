@@ -113,6 +113,11 @@ fn each_self_reported_fault_is_one_problem() {
         (2, "raft_digest_mismatch:at 5", "divergence"),
         (2, "rdb_last_bgsave_status:err", "checkpoint_failed"),
         (2, "backup_trouble:denied", "backup_failed"),
+        (
+            2,
+            "backup_last_time:0\nbackup_restore_trouble:two",
+            "backup_unclear",
+        ),
         (2, "raft_vote_withheld:1", "vote_withheld"),
         (2, "raft_clock_skew_ms:-1000", "clock_skew"),
         (2, "quorate_sync_phase:receiving", "member_lags"),
@@ -171,10 +176,10 @@ fn the_newest_backup_of_any_node_is_reported() {
         node(2, "backup_last_time:800\nbackup_last_bytes:7"),
         node(3, ""),
     ];
-    let backup = report_of(&nodes).backup.unwrap();
+    let backup = report_of(&nodes).backup.unwrap().last.unwrap();
     assert_eq!(
         (backup.time_s, backup.age_s, backup.bytes),
-        (Some(800), Some(100), Some(7))
+        (800, Some(100), Some(7))
     );
 }
 

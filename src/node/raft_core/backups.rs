@@ -35,6 +35,7 @@ impl RaftCore {
             .clone()
             .filter(|_| supports_cuts && mode == BackupMode::WithOtherGroups);
         let (checkpoints, catalog) = (self.checkpoints(), catalog.clone());
+        let cluster_id = self.cluster_id.get();
         rt::spawn(async move {
             // An id of its own tells a restore that the file matches no other.
             let mut cut = supports_cuts.then(rand::random);
@@ -47,17 +48,16 @@ impl RaftCore {
                 }
             }
             let (started_s, slots) = (clock::now_ms() / 1000, catalog.owned_slots().clone());
-            let snapshot = |rdb| ScheduledSnapshot {
-                rdb,
-                started_s,
-                slots,
-                all_slots: Vec::new(),
-            };
             let reader = checkpoints.take_and_pin(None).await;
-            let rdb = reader.and_then(|reader| {
-                psync::stream_backup(reader, catalog.owned_slots().clone(), cut, &catalog)
-            });
-            schedule.deliver(rdb.map(snapshot));
+            schedule.deliver(reader.and_then(|reader| {
+                Ok(ScheduledSnapshot {
+                    origin: psync::origin_of(cluster_id, &reader),
+                    rdb: psync::stream_backup(reader, slots.clone(), cut, cluster_id, &catalog)?,
+                    started_s,
+                    slots,
+                    all_slots: Vec::new(),
+                })
+            }));
         });
     }
 }

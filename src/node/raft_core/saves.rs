@@ -258,6 +258,10 @@ impl CheckpointProvider for RaftCore {
         RaftCore::is_quarantined(self)
     }
 
+    fn cluster_id(&self) -> u64 {
+        self.cluster_id.get()
+    }
+
     fn store(&self) -> Arc<Store> {
         self.state_machine.store.clone()
     }

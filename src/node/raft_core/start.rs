@@ -243,6 +243,7 @@ pub async fn start_raft_with_storage(
     let quarantine = Quarantine::load(meta.clone());
     let digests = Rc::new(DigestChecker::new(shards, quarantine.stored_mark()));
     let standalone = StandaloneState::load(config, &group, is_new)?;
+    cluster_id.renew_in_copy(config.dir(), &standalone).await?;
     let mut dispatcher = None;
     if let Some((transport, address)) = transport.zip(address) {
         let cluster = Cluster {

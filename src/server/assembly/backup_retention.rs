@@ -4,15 +4,9 @@
 //! written their files. Of several files for the same slots in one period, which a group writes because others were due,
 //! the last stays.
 
-use std::time::{Duration, Instant};
-
 use crate::base::config::BackupPlan;
 use crate::base::slot_set::SlotSet;
-use crate::storage::backup_store::{Location, backup_file_name};
-
-/// The bounds of the time between two looks at the other groups' files.
-const RECHECK_DELAY_MIN: Duration = Duration::from_millis(100);
-const RECHECK_DELAY_MAX: Duration = Duration::from_secs(600);
+use crate::storage::backup_store::{Backups, backup_file_name};
 
 #[derive(Default)]
 pub(super) struct Retention {
@@ -27,14 +21,13 @@ struct WrittenBackup {
     awaited: Option<Vec<SlotSet>>,
     /// This node's earlier files of the period.
     replaced: Vec<String>,
-    written_at: Instant,
 }
 
 impl Retention {
     /// `all_slots` is empty unless other groups take part in the backup.
     pub fn on_written(
         &mut self,
-        root: &Location,
+        backups: &mut Backups,
         plan: &BackupPlan,
         started_s: u64,
         slots: SlotSet,
@@ -55,48 +48,42 @@ impl Retention {
             slots: slots.clone(),
             awaited: Some(all_slots),
             replaced,
-            written_at: Instant::now(),
         });
-        match self.prune_if_complete(root, plan.keep)? {
-            Some(_) => root.prune(&slots, kept, &name),
-            None => Ok(()),
+        match self.prune_if_complete(backups, plan.keep)? {
+            true => backups.prune(&slots, kept, &name),
+            false => Ok(()),
         }
     }
 
-    /// Returns when to call this again, if the last backup is still incomplete.
+    /// Returns whether the last backup is still incomplete, so that this must be called again.
     pub fn prune_if_complete(
         &mut self,
-        root: &Location,
+        backups: &mut Backups,
         keep: usize,
-    ) -> Result<Option<Duration>, String> {
+    ) -> Result<bool, String> {
         let Some(last) = self
             .last
             .as_mut()
             .filter(|last| keep > 0 && last.awaited.is_some())
         else {
-            return Ok(None);
+            return Ok(false);
         };
         // A folder that a move has just created looks unshared, but the last complete backup is then still an older one.
-        let mut is_incomplete = root
-            .spared_name(&last.slots)
-            .is_some_and(|spared| spared < last.name);
-        for slots in last
+        let spared = backups.spared_name(&last.slots);
+        let mut others = last
             .awaited
             .iter()
             .flatten()
-            .filter(|slots| **slots != last.slots)
+            .filter(|slots| **slots != last.slots);
+        if spared.is_some_and(|spared| *spared < *last.name)
+            || others.any(|slots| backups.awaits_file(slots, &last.name))
         {
-            is_incomplete |= root.awaits_file(slots, &last.name)?;
-        }
-        if is_incomplete {
-            return Ok(Some(
-                (last.written_at.elapsed() / 2).clamp(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX),
-            ));
+            return Ok(true);
         }
         last.awaited = None;
         for name in std::mem::take(&mut last.replaced) {
-            root.remove_backup(&last.slots, &name)?;
+            backups.remove_backup(&last.slots, &name)?;
         }
-        root.prune(&last.slots, keep, &last.name).map(|()| None)
+        backups.prune(&last.slots, keep, &last.name).map(|()| false)
     }
 }

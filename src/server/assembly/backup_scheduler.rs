@@ -4,8 +4,8 @@
 //! Time is divided into periods of `backup-every`, which start at the same wall-clock times on all nodes, and each
 //! period gets one backup. Whether a period has its backup is determined only by listing the backup location, so a
 //! restarted node does not repeat a backup, and nodes that share a location make only one. The leader makes the backup;
-//! a follower takes over if the leader has not made it in time. A backup that is dated in the future is reported, and
-//! otherwise ignored. In a cluster of several Raft groups, each group has its own location
+//! a follower takes over if the leader has not made it in time. The backups of other clusters, and those that are dated
+//! in the future, count for no period. In a cluster of several Raft groups, each group has its own location
 //! (`storage/backup_store/groups.rs`), and whichever group is due first makes all others write their file too, of the
 //! same instant (`node/groups/cuts/`).
 
@@ -21,12 +21,23 @@ use crate::node::{BackupMode, BackupSchedule, ScheduledSnapshot};
 use crate::psync::{GROUPS_FORMING_ERROR, PipeReader};
 use crate::raft::NOTHING_APPLIED_ERROR;
 use crate::rt;
-use crate::storage::backup_store::{self, Location, StoredBackup};
+use crate::storage::backup_store::{self, Backups, Inventory, LabelCache, Location, Owner};
 
 use super::backup_retention::Retention;
+use super::backup_status;
 
 /// The delay before a failed backup is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The delay before an attempt that needs only a later second, or a cluster that has formed.
+const SHORT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The longest time between two listings, which keep the status true. Those of a bucket cost money.
+const FOLDER_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const BUCKET_POLL_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The shortest time between two looks at the other groups' files.
+const RECHECK_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// The longest that a follower waits for the leader's backup before making its own.
 const TAKEOVER_DELAY_MAX_S: u64 = 3600;
@@ -49,6 +60,8 @@ pub(crate) struct BackupScheduler {
 struct SchedulerState {
     plan: Option<BackupPlan>,
     is_leader: bool,
+    /// 0 until it is known.
+    cluster_id: u64,
     /// The hash slots of this node's Raft group.
     slots: SlotSet,
     /// This period still lacks its backup.
@@ -64,6 +77,7 @@ struct SchedulerState {
 #[derive(PartialEq, Eq)]
 struct BackupJob {
     plan: BackupPlan,
+    cluster_id: u64,
     slots: SlotSet,
     /// Whether this node leads one of several Raft groups. A change must wake the thread, because a newly split-off
     /// group gets its slots before it has a leader.
@@ -85,6 +99,34 @@ struct Progress {
     /// The start of a period, and how many attempts in a row have failed in it.
     failures: (u64, u32),
     retention: Retention,
+    labels: LabelCache,
+    /// The start of the period that had its backup at the last check of this job.
+    done_period_s: Option<u64>,
+    /// The start of the last period whose backup vanished, and was made again.
+    repeated_period_s: Option<u64>,
+    /// The name of this group's newest file, and when it was first listed.
+    newest: Option<(String, Instant)>,
+}
+
+impl Progress {
+    /// Whether the period that starts at `start_s` needs no backup. One that vanishes is made again only once, since
+    /// the operator may be moving each file elsewhere.
+    fn is_period_done(&mut self, start_s: u64, has_backup: bool) -> bool {
+        let has_vanished = !has_backup && self.done_period_s == Some(start_s);
+        let is_done =
+            has_backup || has_vanished && self.repeated_period_s.replace(start_s) == Some(start_s);
+        self.done_period_s = is_done.then_some(start_s);
+        is_done
+    }
+
+    /// The time until the next look for the files that other groups have yet to write beside `name`.
+    fn recheck_delay(&mut self, name: &str) -> Duration {
+        self.newest.take_if(|(newest, _)| newest != name);
+        let (_, since) = self
+            .newest
+            .get_or_insert_with(|| (name.into(), Instant::now()));
+        RECHECK_DELAY_MIN.max(since.elapsed() / 2)
+    }
 }
 
 impl BackupSchedule for BackupScheduler {
@@ -112,15 +154,15 @@ impl BackupScheduler {
         }
     }
 
-    /// Updates the leadership and the group's slots, and returns the pending snapshot request, if any. Called by the
-    /// Raft core.
-    pub fn update(&self, is_leader: bool, slots: &SlotSet) -> Option<BackupMode> {
+    /// Updates the leadership, the cluster id and the group's slots, and returns the pending snapshot request, if any.
+    /// Called by the Raft core.
+    pub fn update(&self, is_leader: bool, cluster_id: u64, slots: &SlotSet) -> Option<BackupMode> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
             self.state_changed.notify_all();
         }
-        if state.slots != *slots {
-            state.slots = slots.clone();
+        if (state.cluster_id, &state.slots) != (cluster_id, slots) {
+            (state.cluster_id, state.slots) = (cluster_id, slots.clone());
             self.state_changed.notify_all();
         }
         state.snapshot_request.take()
@@ -158,6 +200,9 @@ impl BackupScheduler {
         let (mut last_job, mut pause) = (None, Duration::ZERO);
         let mut progress = Progress::default();
         while let Some(job) = self.wait_for_job(last_job.as_ref(), pause) {
+            if last_job.as_ref() != Some(&job) {
+                progress.done_period_s = None;
+            }
             let result = self.back_up_if_due(&job, &mut progress);
             let mut state = self.state.lock();
             state.info.is_running = false;
@@ -179,8 +224,9 @@ impl BackupScheduler {
                     if error.contains(NOTHING_APPLIED_ERROR) || error == GROUPS_FORMING_ERROR =>
                 {
                     progress.failures.1 = 0;
-                    Duration::from_secs(1)
+                    SHORT_RETRY_DELAY
                 }
+                Err(error) if error.contains(backup_store::NAME_TAKEN_ERROR) => SHORT_RETRY_DELAY,
                 Err(error) => {
                     if state.info.error.as_ref() != Some(&error) {
                         tracing::error!("scheduled backup failed: {error}");
@@ -203,11 +249,12 @@ impl BackupScheduler {
             let plan = state.plan.clone().filter(|_| !state.is_stopped)?;
             let job = BackupJob {
                 plan,
+                cluster_id: state.cluster_id,
                 slots: state.slots.clone(),
                 leads_one_of_several_groups: state.is_leader && !state.slots.is_all(),
             };
             if last_job.is_some_and(|last_job| last_job.slots != job.slots) {
-                (state.info.last_ms, state.info.last_bytes) = (0, 0);
+                state.info.stored = Default::default();
             }
             if remaining.is_zero()
                 || state.snapshot.is_some()
@@ -221,30 +268,52 @@ impl BackupScheduler {
 
     /// Makes a backup if one is due. Returns the time until the next check.
     fn back_up_if_due(&self, job: &BackupJob, progress: &mut Progress) -> Result<Duration, String> {
-        let BackupJob { plan, slots, .. } = job;
+        let BackupJob {
+            plan,
+            cluster_id,
+            slots,
+            ..
+        } = job;
         let delivered = self.state.lock().snapshot.take();
         let root = Location::parse(&plan.destination)?;
         if let Some(snapshot) = delivered {
-            return self.write_backup(&root, plan, snapshot?, &mut progress.retention);
+            return self.write_backup(&root, plan, snapshot?, progress);
         }
-        if slots.is_empty() {
+        if slots.is_empty() || *cluster_id == 0 {
             return Ok(RETRY_DELAY);
         }
-        let location = root.for_group(slots);
+        let mut backups = list(&root, *cluster_id, progress)?;
         let now_s = clock::now_ms() / 1000;
         let start_s = now_s - now_s % plan.interval_s;
-        let next = Duration::from_secs(start_s + plan.interval_s - now_s);
-        let stored = location.list_dated_backups()?;
-        let newest = self.update_status(&stored, now_s, start_s + plan.interval_s);
-        let is_done = newest.is_some_and(|newest| {
-            newest.started_s >= start_s && !root.has_newer_backup_elsewhere(slots, newest.started_s)
-        });
+        let end_s = start_s + plan.interval_s;
+        self.update_status(&backups, slots, now_s);
+        let is_done = progress.is_period_done(
+            start_s,
+            backups.has_backup_between(slots, start_s..end_s, now_s),
+        );
         self.state.lock().is_due = !is_done;
         if is_done {
             progress.failures.1 = 0;
-            let recheck = progress.retention.prune_if_complete(&root, plan.keep)?;
-            self.state.lock().info.error = None;
-            return Ok(recheck.map_or(next, |recheck| recheck.min(next)));
+            let awaits_others = progress
+                .retention
+                .prune_if_complete(&mut backups, plan.keep)?;
+            let mut state = self.state.lock();
+            state.info.error = None;
+            let mut pause = Duration::from_secs(end_s - now_s).min(match root {
+                Location::Folder(_) => FOLDER_POLL_INTERVAL,
+                Location::Bucket(..) => BUCKET_POLL_INTERVAL,
+            });
+            let stored = &state.info.stored;
+            if let Some(newest) = backups
+                .of_group(slots)
+                .rfind(|file| !file.is_future_dated(now_s))
+                && (awaits_others
+                    || !stored.is_complete
+                    || newest.started_s() > Some(stored.last_s))
+            {
+                pause = pause.min(progress.recheck_delay(&newest.name));
+            }
+            return Ok(pause);
         }
         let takeover = &mut progress.takeover;
         if takeover.period_start_s != start_s {
@@ -270,45 +339,32 @@ impl BackupScheduler {
             true => BackupMode::WithOtherGroups,
             false => BackupMode::Alone,
         };
-        let pause = self.write_backup(
-            &root,
-            plan,
-            self.request_snapshot(mode)?,
-            &mut progress.retention,
-        )?;
+        let pause = self.write_backup(&root, plan, self.request_snapshot(mode)?, progress)?;
         progress.failures.1 = 0;
         Ok(pause)
     }
 
-    /// Updates the status for `INFO` from the stored backups, including those from before a restart or from other
-    /// nodes. Returns the newest backup that is dated before `end_s`, the end of this period, and not in the future.
-    fn update_status<'s>(
-        &self,
-        stored: &'s [StoredBackup],
-        now_s: u64,
-        end_s: u64,
-    ) -> Option<&'s StoredBackup> {
-        let (future, past): (Vec<_>, Vec<_>) = stored
-            .iter()
-            .partition(|backup| backup.is_future_dated(now_s));
-        let info = &mut self.state.lock().info;
-        let reported = std::mem::replace(&mut info.future_dated_files, future.len() as u64);
-        if let Some(latest) = future.last().filter(|_| info.future_dated_files > reported) {
+    /// Updates the status for `INFO` from the stored backups, including those from before a restart or from other nodes.
+    fn update_status(&self, backups: &Backups, slots: &SlotSet, now_s: u64) {
+        let stored = backup_status::assess(backups, slots, now_s);
+        let before = std::mem::replace(&mut self.state.lock().info.stored, stored.clone());
+        if stored.future_dated_files > before.future_dated_files
+            && let Some(latest) = backups.of_group(slots).next_back()
+        {
             tracing::warn!(
                 "backup {} is dated in the future, so the schedule and backup-keep ignore it: check the \
                  clocks, then rename or delete it",
-                backup_store::backup_file_name(latest.started_s)
+                latest.name
             );
         }
-        if info.last_ms / 1000 > now_s {
-            // The clock was set back.
-            (info.last_ms, info.last_bytes) = (0, 0);
+        if let Some(objection) = stored
+            .objection
+            .filter(|new| before.objection.as_ref() != Some(new))
+        {
+            tracing::warn!(
+                "a restore would not simply take this cluster's last backup: {objection}"
+            );
         }
-        let newest = past.into_iter().rfind(|backup| backup.started_s < end_s)?;
-        if newest.started_s * 1000 > info.last_ms {
-            (info.last_ms, info.last_bytes) = (newest.started_s * 1000, newest.bytes);
-        }
-        Some(newest)
     }
 
     fn request_snapshot(&self, mode: BackupMode) -> Result<ScheduledSnapshot, String> {
@@ -330,10 +386,11 @@ impl BackupScheduler {
         root: &Location,
         plan: &BackupPlan,
         snapshot: ScheduledSnapshot,
-        retention: &mut Retention,
+        progress: &mut Progress,
     ) -> Result<Duration, String> {
         let ScheduledSnapshot {
             rdb,
+            origin,
             started_s,
             slots,
             all_slots,
@@ -341,20 +398,35 @@ impl BackupScheduler {
         if slots.is_empty() {
             return Ok(RETRY_DELAY);
         }
+        // A leader, or a member in a cut, has all acknowledged writes. Its position is lower only after a rollback.
+        let may_lag = !self.state.lock().is_leader && all_slots.is_empty();
+        if may_lag && list(root, origin.cluster_id, progress)?.has_backup_after(&slots, &origin) {
+            tracing::info!("this node makes no backup while its data is older than the last one");
+            return Ok(RETRY_DELAY.min(Duration::from_secs(plan.interval_s)));
+        }
         self.state.lock().info.is_running = true;
         let (location, name) = (
             root.for_group(&slots),
             backup_store::backup_file_name(started_s),
         );
-        let copied = location.write(&name, PipeReader::from(rdb))?;
+        let copied = location.write(
+            &name,
+            Owner::Cluster(origin.cluster_id),
+            PipeReader::from(rdb),
+        )?;
         tracing::info!("backup {}: {copied}", location.path(&name).display());
-        let mut state = self.state.lock();
-        state.info.last_ms = clock::now_ms();
-        (state.info.last_bytes, state.info.error) = (copied.bytes, None);
-        drop(state);
-        retention.on_written(root, plan, started_s, slots, all_slots)?;
+        self.state.lock().info.error = None;
+        let mut backups = list(root, origin.cluster_id, progress)?;
+        self.update_status(&backups, &slots, clock::now_ms() / 1000);
+        progress
+            .retention
+            .on_written(&mut backups, plan, started_s, slots, all_slots)?;
         Ok(Duration::ZERO)
     }
+}
+
+fn list(root: &Location, cluster_id: u64, progress: &mut Progress) -> Result<Backups, String> {
+    Ok(Inventory::list(root, &mut progress.labels)?.of_owner(Owner::Cluster(cluster_id)))
 }
 
 #[cfg(test)]
@@ -362,26 +434,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_future_dated_backup_is_ignored_after_the_clock_is_set_back() {
-        let scheduler = BackupScheduler::default();
-        let stored = [1000, 1100, 9000].map(|start_s| StoredBackup {
-            started_s: start_s,
-            bytes: 1,
-        });
-        for (now_s, end_s, newest_s, future_dated_files) in [
-            (9000, 9060, 9000, 0),
-            // The backup at 1100 is ahead of the clock by less than the allowed skew, so it is not reported as
-            // future-dated. Nor does it count for the period that ends at 1060.
-            (1050, 1060, 1000, 1),
-            (1050, 86_400, 1100, 1),
-        ] {
-            let newest = scheduler.update_status(&stored, now_s, end_s).unwrap();
-            let info = &scheduler.state.lock().info;
-            assert_eq!(
-                (newest.started_s, info.last_ms),
-                (newest_s, newest_s * 1000)
-            );
-            assert_eq!(info.future_dated_files, future_dated_files);
+    fn a_backup_that_vanishes_is_made_again_once_in_a_period() {
+        let mut progress = Progress::default();
+        for start_s in [0, 60] {
+            let checks = [false, true, false, false, true, false, false];
+            let are_done = checks.map(|has_backup| progress.is_period_done(start_s, has_backup));
+            assert_eq!(are_done, [false, true, false, false, true, true, true]);
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod backup_retention;
 mod backup_scheduler;
+mod backup_status;
 mod frontends;
 mod lifecycle;
 mod node_state;

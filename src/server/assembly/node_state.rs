@@ -96,9 +96,10 @@ impl NodeState {
             .update(is_leader, engine.source(), engine.cluster_version());
         let is_serving = is_serving && engine.home_range().count() > 0;
         if is_serving {
+            let cluster_id = self.view.lock().cluster_id;
             engine.serve_backups(
                 &self.backups,
-                self.backups.update(is_leader, engine.slots()),
+                self.backups.update(is_leader, cluster_id, engine.slots()),
             );
         }
     }

@@ -104,7 +104,7 @@ pub fn copy(
 mod tests {
     use std::io::Cursor;
 
-    use super::super::Location;
+    use super::super::{Location, Owner};
     use crate::data::rdb::{FileWriter, RdbFormat};
     use crate::data::value::{Text, ValueVariant};
 
@@ -120,7 +120,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
         let intact = sample_rdb();
-        let write = |bytes: &[u8]| location.write("a.rdb", Cursor::new(bytes));
+        let write = |bytes: &[u8]| location.write("a.rdb", Owner::Unnamed, Cursor::new(bytes));
         let copied = write(&[&intact[..], b"what follows"].concat()).unwrap();
         assert_eq!((copied.keys, copied.bytes), (1, intact.len() as u64));
         let path = folder.path().join("a.rdb");

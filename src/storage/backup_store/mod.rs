@@ -1,9 +1,13 @@
 //! Backup storage: RDB files in a folder, or in a bucket of S3-compatible storage.
 //!
 //! ```text
-//! mod.rs        a backup location: naming, listing and retention
+//! mod.rs        a backup location, and the names of backups
 //! copy.rs       validates and copies a snapshot from a server
 //! groups.rs     the backups of a cluster with several Raft groups
+//! label.rs      the cluster, log position and instant that a backup records
+//! inventory.rs  lists the backups, and tells one cluster's from those of others
+//! selection.rs  the backups that a restore takes
+//! retention.rs  removes old backups
 //! metadata.rs   users and settings in a backup
 //! file.rs       writes one file
 //! output.rs     the destination of an export (a file, an object or a pipe), optionally compressed
@@ -17,8 +21,9 @@
 //! Invariants
 //! - A backup gets its final name only when it is complete and durable. The entire file is validated while it is
 //!   written.
-//! - Retention removes only older backups, and the unfinished (`.partial`) files of earlier failed attempts.
-//! - A backup is removed only when each of its slots is in the configured number of newer backups.
+//! - Retention removes only a cluster's own older backups, and the unfinished (`.partial`) files of failed attempts.
+//! - A backup is removed only when each of its slots is in the configured number of newer backups, and never while it is
+//!   from a later log position than they are.
 //! - A backup that is dated in the future does not count as a newer backup for retention, and is never removed.
 //! - Every call blocks, so nothing here runs on a core's executor thread.
 //!
@@ -30,8 +35,14 @@ mod copy;
 mod download;
 mod file;
 mod groups;
+mod inventory;
+mod label;
 mod metadata;
 mod output;
+mod retention;
+mod selection;
+#[cfg(test)]
+mod tests;
 mod transport;
 mod upload;
 
@@ -46,7 +57,6 @@ use bytes::Bytes;
 
 use crate::base::address::url_scheme;
 use crate::base::clock;
-use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
 
 use bucket::Bucket;
 use file::{LocalFile, PARTIAL_SUFFIX};
@@ -54,11 +64,12 @@ use upload::Upload;
 
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};
 pub use file::{BackupWriter, FILE_LOCKED_ERROR, FileAccess};
-pub use groups::{
-    CUT_FIELD, MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots, read_cut_id,
-};
+pub use groups::{MISSING_SLOTS_FIELD, SLOTS_FIELD, missing_slots, parse_slots};
+pub use inventory::{BackupFile, Backups, Content, Inventory, LabelCache};
+pub use label::{CUT_FIELD, LABELLING_CLUSTER_BIT, Label, ORIGIN_FIELD, Origin, Owner};
 pub use metadata::BackupMetadata;
 pub use output::Output;
+pub use selection::{Coverage, RestorePlan, Skip};
 pub use upload::abort_open_uploads;
 
 /// The URL scheme of a bucket.
@@ -69,6 +80,9 @@ const NAME_SUFFIX: &str = ".rdb";
 
 /// The suffix of a base in the archive.
 pub const BASE_SUFFIX: &str = ".base";
+
+/// The error for a backup whose name another cluster has used.
+pub const NAME_TAKEN_ERROR: &str = "another cluster has made a backup in the same second";
 
 /// An unfinished file or upload that has not grown for this long has no writer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
@@ -83,20 +97,6 @@ const UNIQUE_NAME_ATTEMPTS_MAX: usize = 30;
 
 /// The files and subfolders of a folder, with their sizes.
 type Listing = BTreeMap<String, u64>;
-
-/// An existing backup.
-pub struct StoredBackup {
-    /// The start time, in Unix seconds.
-    pub started_s: u64,
-    pub bytes: u64,
-}
-
-impl StoredBackup {
-    /// Whether the backup is dated after `now_s` by more than the allowed clock skew.
-    pub fn is_future_dated(&self, now_s: u64) -> bool {
-        self.started_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
-    }
-}
 
 /// Where backups are stored: a local folder, or a key prefix in a bucket.
 #[derive(Clone)]
@@ -169,6 +169,11 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
 /// The file name of a backup started at this Unix time. Names sort chronologically.
 pub fn backup_file_name(started_s: u64) -> String {
     format!("{NAME_PREFIX}{}{NAME_SUFFIX}", format_date(started_s))
+}
+
+/// The inverse of [`backup_file_name`].
+fn parse_backup_name(name: &str) -> Option<u64> {
+    parse_date(name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?)
 }
 
 /// Whether `name` is a generated backup name. A copy that the user has renamed, such as `quorate-before-upgrade.rdb`,
@@ -306,27 +311,6 @@ impl Location {
             .try_for_each(|name| self.remove(name))
     }
 
-    /// Lists the backups, oldest first.
-    ///
-    /// # Errors
-    /// The location cannot be listed.
-    pub fn list_backups(&self) -> Result<Vec<String>, String> {
-        let names = self.list()?.into_keys();
-        Ok(names.filter(|name| is_backup_name(name)).collect())
-    }
-
-    /// Lists the backups whose names hold a valid date, oldest first.
-    ///
-    /// # Errors
-    /// The location cannot be listed.
-    pub fn list_dated_backups(&self) -> Result<Vec<StoredBackup>, String> {
-        let dated = self.list()?.into_iter().filter_map(|(name, bytes)| {
-            let started_s = parse_date(name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?)?;
-            Some(StoredBackup { started_s, bytes })
-        });
-        Ok(dated.collect())
-    }
-
     pub(in crate::storage) fn list(&self) -> Result<Listing, String> {
         let folder = match self {
             Location::Folder(folder) => folder,
@@ -385,48 +369,21 @@ impl Location {
         ))
     }
 
-    /// Stores the RDB stream `from` as a backup.
+    /// Stores the RDB stream `from` as a backup of `owner`. It replaces a file of that name only if the same cluster has
+    /// made it.
     ///
     /// # Errors
-    /// The stream is invalid or cannot be stored. The error is a one-line message. An existing file of that name is
-    /// left unchanged.
-    pub fn write(&self, name: &str, from: impl Read) -> Result<CopyStats, String> {
-        let target = self.create(name, FileAccess::OwnerOnly);
-        let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
-        copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
-    }
-
-    /// Among the backups whose names sort at or before `latest`, deletes all but the newest `count` and `spared`. Also
-    /// deletes partial files that are older than the retained backups. Later backups and unrelated files are ignored.
-    ///
-    /// # Errors
-    /// A file cannot be deleted.
-    fn retain_newest(
-        &self,
-        count: usize,
-        latest: &str,
-        spared: Option<&str>,
-    ) -> Result<(), String> {
-        let mut backups = self.list_backups()?;
-        backups.retain(|name| name.as_str() <= latest);
-        let (expired, retained) = backups.split_at(backups.len().saturating_sub(count));
-        let is_left_over = |name: &&String| {
-            let final_name = name
-                .strip_suffix(PARTIAL_SUFFIX)
-                .filter(|name| name.starts_with(NAME_PREFIX));
-            final_name.is_some_and(|final_name| {
-                retained
-                    .first()
-                    .is_some_and(|oldest| final_name < &oldest[..])
-            })
-        };
-        let files = self.list()?;
-        let left_over = files.keys().filter(is_left_over);
-        let mut expired = expired
-            .iter()
-            .filter(|name| Some(&name[..]) != spared)
-            .chain(left_over);
-        expired.try_for_each(|name| self.remove(name))
+    /// The stream is invalid or cannot be stored, or [the name is taken](NAME_TAKEN_ERROR). The error is a one-line
+    /// message. An existing file of that name is left unchanged.
+    pub fn write(&self, name: &str, owner: Owner, from: impl Read) -> Result<CopyStats, String> {
+        let path = self.path(name);
+        let copied = self.create(name, FileAccess::OwnerOnly).and_then(|target| {
+            match Label::of_file(&path).is_none_or(|label| owner.owns(label.owner())) {
+                true => copy(from, target, &mut |_, _| {}),
+                false => Err(NAME_TAKEN_ERROR.into()),
+            }
+        });
+        copied.map_err(|reason| format!("{}: {reason}", path.display()))
     }
 
     /// Deletes a file. A missing file is not an error: another node that shares the location may have deleted it.
@@ -478,121 +435,4 @@ fn parse_date(text: &str) -> Option<u64> {
         }
     }
     (format_date(low) == text).then_some(low)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dates_are_formatted_and_parsed() {
-        assert_eq!(format_date(0), "19700101T000000Z");
-        assert_eq!(format_date(951_782_400), "20000229T000000Z");
-        assert_eq!(format_date(1_798_129_542), "20261224T162542Z");
-        assert_eq!(format_date(1_767_225_599), "20251231T235959Z");
-        for seconds in [0, 951_782_400, 1_767_225_599] {
-            assert_eq!(parse_date(&format_date(seconds)), Some(seconds));
-        }
-        for text in ["", "20200101-000000", "20230229T000000Z", "zz"] {
-            assert_eq!(parse_date(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn backups_in_the_same_second_get_unique_names() {
-        let folder = tempfile::tempdir().unwrap();
-        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
-        let (first, mut finished) = location.start_backup().unwrap();
-        finished.finish().unwrap();
-        let (second, mut running) = location.start_backup().unwrap();
-        assert_eq!(
-            location
-                .create(&second, FileAccess::OwnerOnly)
-                .err()
-                .unwrap(),
-            FILE_LOCKED_ERROR
-        );
-        let (third, mut last) = location.start_backup().unwrap();
-        running.finish().unwrap();
-        last.finish().unwrap();
-        assert_eq!(location.list_backups().unwrap(), [first, second, third]);
-    }
-
-    #[test]
-    fn retention_keeps_the_newest_backups_and_unrelated_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let names = [
-            "quorate-20200101T000000Z.rdb",
-            "quorate-20200101T000000Z.rdb.partial",
-            "quorate-20200102T000000Z.rdb",
-            "quorate-20200103T000000Z.rdb",
-            "quorate-20200103T000000Z.rdb.partial",
-            "other.rdb",
-            "quorate-before-upgrade.rdb",
-            "quorate-20200104T000000Z-copy.rdb",
-        ];
-        for name in names {
-            fs::write(folder.path().join(name), "").unwrap();
-        }
-        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
-        location.retain_newest(2, names[3], None).unwrap();
-        location.retain_newest(1, names[2], None).unwrap();
-        let left = names.map(|name| folder.path().join(name).exists());
-        assert_eq!(left, [false, false, true, true, true, true, true, true]);
-        assert_eq!(location.list_backups().unwrap(), names[2..4]);
-    }
-
-    #[test]
-    fn retention_ignores_future_dated_backups() {
-        let folder = tempfile::tempdir().unwrap();
-        let names = [10, 20, 30, 1_000_000, 2_000_000].map(backup_file_name);
-        for name in &names {
-            fs::write(folder.path().join(name), "").unwrap();
-        }
-        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
-        location.retain_newest(2, &names[2], None).unwrap();
-        assert_eq!(location.list_backups().unwrap(), names[1..]);
-    }
-
-    #[test]
-    fn credentials_in_a_url_are_rejected_without_being_echoed() {
-        for url in [
-            "s3://KEY:s3cret@bucket",
-            "s3://KEY:s3cret/s3cret@bucket/a",
-            "s3://bucket/a?region=b&secretKey=s3cret/c",
-            "https://s3cret@host/bucket/",
-            "https://host/bucket/a?X-Amz-Signature=s3cret",
-        ] {
-            for reason in [
-                Location::parse(url).err(),
-                Location::parse_file_path(url).err(),
-            ] {
-                assert!(reason.unwrap().starts_with("credentials in a URL"), "{url}");
-            }
-        }
-        for path in [
-            "s3://tenant:bucket/a",
-            "s3://bucket/a@b?c=d",
-            "/a:b@c?key=d",
-        ] {
-            assert_eq!(reject_credentials(path), Ok(()));
-        }
-    }
-
-    #[test]
-    fn a_path_splits_into_location_and_file_name() {
-        for (path, folder, name) in [
-            ("a.rdb", ".", "a.rdb"),
-            ("/a.rdb", "/", "a.rdb"),
-            ("x/y/a.rdb", "x/y", "a.rdb"),
-        ] {
-            let (location, found) = Location::parse_file_path(path).unwrap();
-            assert!(matches!(location, Location::Folder(at) if at == Path::new(folder)));
-            assert_eq!(found, name);
-        }
-        assert!(
-            Location::parse_file_path("x/").is_err()
-                && Location::parse_file_path("s3://bucket").is_err()
-        );
-    }
 }

@@ -86,13 +86,17 @@ fn format_backup(backup: Option<&Backup>) -> String {
     let Some(backup) = backup else {
         return "none scheduled on the nodes that answered".into();
     };
-    let age = match backup.age_s {
+    let age = match backup.last.and_then(|file| file.age_s) {
+        None if backup.is_unusable() => return "none that restore would take".into(),
         None => return "none yet".into(),
         Some(seconds @ ..120) => format!("{seconds} s"),
         Some(seconds @ ..7200) => format!("{} min", seconds / 60),
         Some(seconds) => format!("{} h", seconds / 3600),
     };
-    format!("{age} ago, {} bytes", number_or_dash(backup.bytes))
+    format!(
+        "{age} ago, {} bytes",
+        number_or_dash(backup.last.and_then(|file| file.bytes))
+    )
 }
 
 fn format_table(members: &[Member]) -> String {

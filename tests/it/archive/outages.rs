@@ -3,9 +3,12 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use quorate::storage::log::meta::MetaStore;
 
 use crate::groups::{await_reply, expect_exit, run_tool};
-use crate::kit::{Cluster, Value, build_clock_shift_library, bulk, eventually, ok, program};
+use crate::kit::{Cluster, Value, build_clock_shift_library, bulk, eventually, field, ok, program};
 
 use super::{Archive, quiet_point};
 
@@ -120,12 +123,12 @@ fn a_learner_archives_if_the_leader_does_not_but_claims_nothing_without_it() {
 }
 
 #[test]
-fn an_old_copy_of_the_directory_starts_a_new_timeline() {
+fn an_old_snapshot_of_the_volume_starts_a_new_timeline() {
     let archive = Archive::new();
     let (node, _) = archive.start_node("node", &[]);
     archive.catch_up(1);
     node.stop();
-    copy_directory(&archive);
+    snapshot_directory(&archive);
     let times = ["node", "copy"].map(|name| {
         let (node, mut connection) = archive.start_node(name, &[]);
         archive.catch_up(1);
@@ -212,23 +215,65 @@ fn a_time_that_the_clock_passed_twice_is_refused() {
 }
 
 fn copy_directory(archive: &Archive) {
-    assert!(
-        Command::new("cp")
-            .args(["-r", "node", "copy"])
-            .current_dir(&archive.scratch)
-            .status()
-            .unwrap()
-            .success()
+    let status = Command::new("cp")
+        .args(["-r", "node", "copy"])
+        .current_dir(&archive.scratch)
+        .status();
+    assert!(status.unwrap().success());
+}
+
+/// Makes a copy that passes for the original, as a snapshot of its volume does: its log folder has the creation time
+/// that its meta store records.
+fn snapshot_directory(archive: &Archive) {
+    copy_directory(archive);
+    let copy = archive.scratch.path().join("copy");
+    let Ok(created) = copy.join("log").metadata().unwrap().created() else {
+        return;
+    };
+    let row = created
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_nanos()
+        .to_le_bytes();
+    let meta = MetaStore::open(&copy.join("meta")).unwrap();
+    drop(meta.put("directory-created", row.to_vec()));
+}
+
+#[test]
+fn a_copy_of_the_directory_starts_an_archive_of_its_own() {
+    let mut archive = Archive::new();
+    let (node, mut connection) = archive.start_node("node", &[]);
+    connection.run("SET key value");
+    let info = connection.run("INFO raft").text();
+    let id = field(&info, "raft_cluster_id")
+        .unwrap()
+        .trim_start_matches('0');
+    archive.catch_up(1);
+    node.stop();
+    copy_directory(&archive);
+    let (copy, mut connection) = archive.start_node("copy", &[]);
+    assert_eq!(connection.run("FLUSHALL"), ok());
+    eventually("a base", || copy.output().contains("archived the base"));
+    copy.stop();
+    archive.expect_refusal("--until latest", &[id]);
+    archive.location += &format!("/cluster-{id}");
+    assert_eq!(archive.log("").len(), 1);
+    assert_eq!(
+        archive
+            .restore("--until latest", 1)
+            .connection
+            .run("GET key"),
+        bulk("value")
     );
 }
 
 #[test]
-fn a_running_copy_of_the_directory_leaves_the_archive_alone() {
+fn a_running_snapshot_of_the_volume_leaves_the_archive_alone() {
     let archive = Archive::new();
     let (node, mut connection) = archive.start_node("node", &[]);
     connection.run("SET key value");
     node.stop();
-    copy_directory(&archive);
+    snapshot_directory(&archive);
     let _original = archive.start_node("node", &[]);
     let (copy, mut connection) = archive.start_node("copy", &["--archive-every", "30"]);
     assert_eq!(connection.run("FLUSHALL"), ok());
@@ -247,7 +292,7 @@ fn a_running_copy_of_the_directory_leaves_the_archive_alone() {
 fn lost_entries_past_the_head_and_an_outdated_head_each_start_a_timeline() {
     let archive = Archive::new();
     archive.start_node("node", &[]).0.stop();
-    copy_directory(&archive);
+    snapshot_directory(&archive);
     let head = archive.objects("head").remove(0);
     let outdated = fs::read(&head).unwrap();
     for (timeline, name) in [(1, "node"), (2, "copy"), (3, "copy")] {

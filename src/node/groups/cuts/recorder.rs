@@ -18,8 +18,9 @@ use crate::base::retry::Deadline;
 use crate::base::slot_set::SlotSet;
 use crate::command::moves::MOVE_STATE_ID;
 use crate::node::groups::local_node::LocalNode;
-use crate::psync::{CutCallback, CutCheckpoint, Pipe, stream_backup};
+use crate::psync::{CutCallback, CutCheckpoint, Pipe, origin_of, stream_backup};
 use crate::rt;
+use crate::storage::backup_store::Origin;
 use crate::storage::checkpoint::CheckpointReader;
 
 use super::request::{Interest, Purpose};
@@ -53,10 +54,11 @@ pub trait GatedCheckpoints {
 /// A group's file of a scheduled backup.
 pub struct ScheduledSnapshot {
     pub rdb: Pipe,
+    pub origin: Origin,
     /// In Unix seconds. It names the files of all groups.
     pub started_s: u64,
     pub slots: SlotSet,
-    /// The slots of each file of the backup.
+    /// The slots of each file of the backup; empty unless it is part of a cut.
     pub all_slots: Vec<SlotSet>,
 }
 
@@ -279,7 +281,6 @@ impl Recorder {
         else {
             return Err(LOST_REASON.into());
         };
-        let own_slots = slots.clone();
         let on_done: Box<dyn FnOnce(Result<CutCheckpoint, String>)> = match purpose {
             Purpose::Tool(token) => {
                 let tool = self.tools.borrow_mut().remove(&token);
@@ -302,16 +303,27 @@ impl Recorder {
                 self.is_writing_scheduled.set(true);
                 let recorder = self.clone();
                 Box::new(move |checkpoint| {
-                    let snapshot = |rdb| ScheduledSnapshot {
-                        rdb,
-                        started_s,
-                        slots: own_slots,
-                        all_slots,
-                    };
-                    let stream = |CutCheckpoint { reader, slots, cut }| {
-                        stream_backup(reader, slots, Some(cut), &recorder.node.catalog())
-                    };
-                    schedule.deliver(checkpoint.and_then(stream).map(snapshot));
+                    let (cluster_id, catalog) = (
+                        recorder.node.cluster.cluster_id.get(),
+                        recorder.node.catalog(),
+                    );
+                    schedule.deliver(checkpoint.and_then(
+                        |CutCheckpoint { reader, slots, cut }| {
+                            Ok(ScheduledSnapshot {
+                                origin: origin_of(cluster_id, &reader),
+                                rdb: stream_backup(
+                                    reader,
+                                    slots.clone(),
+                                    Some(cut),
+                                    cluster_id,
+                                    &catalog,
+                                )?,
+                                started_s,
+                                slots,
+                                all_slots,
+                            })
+                        },
+                    ));
                     recorder.is_writing_scheduled.set(false);
                 })
             }

@@ -10,9 +10,6 @@ use crate::clients::split::await_groups;
 use crate::groups::add_learners;
 use crate::kit::{Certificates, Cluster, Redis, Server, eventually, free_port, ok};
 
-/// The file name of a backup that is dated long before the test.
-const OLD_BACKUP_NAME: &str = "quorate-20200101T000000Z.rdb";
-
 fn parse_json(outcome: &ToolOutput) -> Value {
     serde_json::from_str(&outcome.stdout).unwrap_or_else(|_| panic!("{outcome:?}"))
 }
@@ -103,7 +100,6 @@ fn member<'r>(report: &'r Value, cluster: &Cluster, node: usize) -> &'r Value {
 fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
     let (certificates, tls_port) = (Certificates::new(), free_port());
     let backups = tempfile::tempdir().unwrap();
-    std::fs::write(backups.path().join(OLD_BACKUP_NAME), "data").unwrap();
     let tls = certificates.server_args(tls_port);
     let mut args: Vec<&str> = tls.iter().map(String::as_str).collect();
     args.extend(["--requirepass", "pw", "--backup-dir"]);
@@ -205,8 +201,7 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
     assert_eq!(report["health"], "degraded");
     assert_eq!(member(&report, &cluster, 3)["reachable"], false);
     // Only the learner is configured with this backup folder, so `status` has to get the backup's time from it.
-    std::fs::write(backups.path().join(OLD_BACKUP_NAME), "").unwrap();
-    cluster.start(3, &["--backup-dir", folder]);
+    cluster.start(3, &["--backup-dir", folder, "--backup-every", "2"]);
     await_status_report(&cluster, 0, 0, |report| {
         report["backup"]["last_time"].is_u64()
     });

@@ -14,7 +14,7 @@ use crate::kit::{
 
 use super::{ToolOutput, path_str, run_quorate, run_quorate_with};
 
-fn backup_names(folder: &Path) -> BTreeSet<String> {
+pub(super) fn backup_names(folder: &Path) -> BTreeSet<String> {
     let items = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let names = items.map(|item| item.file_name().into_string().unwrap());
     names.filter(|name| name.ends_with(".rdb")).collect()
@@ -89,7 +89,8 @@ fn a_backup_dated_in_the_future_is_reported_and_not_counted_in_rotation() {
     );
     assert!((4..=5).contains(&remaining.len()), "{remaining:?}");
 
-    run_quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_success();
+    // Nothing shows that those files are older than the one that is restored.
+    run_quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_incomplete();
     let mut node = Node::start(&restored, &[]);
     assert_eq!(node.connect().run("GET key"), bulk("value"));
 }
@@ -205,12 +206,15 @@ fn backups_in_a_bucket_are_pruned_and_restorable() {
     let temp_dir = tempfile::tempdir().unwrap();
     let storage = MotoServer::start();
     storage.request("PUT", "/bucket");
-    storage.request("PUT", "/bucket/nodes/quorate-20200101T000000Z.rdb");
     storage.request("PUT", "/bucket/nodes/other");
     let mut node = Node::start(&temp_dir.path().join("data"), &[]);
-    let values = write_large_values(&mut node.connect());
+    let mut client = node.connect();
     let from = format!("127.0.0.1:{}", node.port);
     let url = "s3://bucket/nodes";
+    storage
+        .run_quorate(&["backup", "--from", &from, url])
+        .expect_success();
+    let values = write_large_values(&mut client);
     let output = storage
         .run_quorate(&["backup", "--from", &from, url, "--keep", "1"])
         .expect_success();
@@ -218,7 +222,7 @@ fn backups_in_a_bucket_are_pruned_and_restorable() {
     let listed = storage.request("GET", "/bucket?list-type=2&prefix=nodes/");
     let keys: Vec<&str> = listed.split("<Key>").skip(1).collect();
     assert!(
-        keys.len() == 2 && !listed.contains("quorate-2020"),
+        keys.len() == 2 && listed.contains("nodes/other"),
         "{listed}"
     );
 

@@ -255,13 +255,45 @@ fn a_download_resumes_for_as_long_as_it_advances() {
 #[test]
 fn a_deletion_without_a_response_times_out() {
     let (bucket, (_server, from)) = (MockBucket::start(), start_server_with_one_key());
-    bucket
-        .state()
-        .objects
-        .insert("quorate-20200101T000000Z.rdb".into(), Vec::new());
-    bucket.state().hung_deletions = Some(Vec::new());
     let args = ["backup", "--from", &from, "s3://bucket", "--keep", "1"];
+    run_against_bucket(&bucket, "http", &[], &args).expect_success();
+    bucket.state().hung_deletions = Some(Vec::new());
     let output = run_against_bucket(&bucket, "http", &[], &args).expect_failure();
     assert!(output.contains("timed out"), "{output}");
     assert_eq!(bucket.state().objects.len(), 2);
+}
+
+#[test]
+fn pruning_a_bucket_keeps_the_backups_of_another_cluster() {
+    let bucket = MockBucket::start();
+    let run = |args: &[&str]| run_against_bucket(&bucket, "http", &[], args);
+    let servers = [(); 2].map(|()| start_server_with_one_key());
+    // More than are read one after another.
+    for (day, (_, from)) in (1..).zip(&servers) {
+        run(&["backup", "--from", from, "s3://bucket"]).expect_success();
+        let objects = &mut bucket.state().objects;
+        let (_, bytes) = objects.pop_last().unwrap();
+        objects.extend((0..40).map(|second| {
+            (
+                format!("quorate-2020010{day}T0000{second:02}Z.rdb"),
+                bytes.clone(),
+            )
+        }));
+    }
+    let output = run(&[
+        "backup",
+        "--from",
+        &servers[1].1,
+        "s3://bucket",
+        "--keep",
+        "2",
+    ])
+    .expect_success();
+    assert!(output.contains("are kept"), "{output}");
+    assert_eq!(bucket.state().objects.len(), 42);
+    let output = run(&["verify", "s3://bucket"]).expect_failure();
+    assert!(
+        output.contains(": 40 files") && output.contains(": 2 files"),
+        "{output}"
+    );
 }

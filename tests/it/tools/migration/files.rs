@@ -170,10 +170,16 @@ fn import_and_restore_create_a_data_directory() {
         temp_dir.path().join("backups"),
         temp_dir.path().join("restored"),
     );
-    std::fs::create_dir(&backups).unwrap();
-    std::fs::write(backups.join("quorate-20200101-000000.rdb"), "old").unwrap();
-    std::fs::write(backups.join("other.rdb"), "not ours").unwrap();
     let from = address(node.port);
+    run_quorate(&["backup", "--from", &from, path_str(&backups)]).expect_success();
+    let first = std::fs::read_dir(&backups)
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    std::fs::rename(first, backups.join("quorate-20200101-000000.rdb")).unwrap();
+    std::fs::write(backups.join("other.rdb"), "not ours").unwrap();
     run_quorate(&["backup", "--from", &from, path_str(&backups), "--keep", "1"]).expect_success();
     let names = std::fs::read_dir(&backups).unwrap();
     let names = names.map(|item| item.unwrap().file_name().into_string().unwrap());

@@ -1,5 +1,6 @@
 //! Migration between `redis-server` and quorate, by files and by live replication.
 
+mod backup_owners;
 mod backups;
 mod bloom;
 mod buckets;

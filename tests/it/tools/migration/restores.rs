@@ -140,8 +140,8 @@ fn only_a_backup_by_a_user_who_may_list_users_contains_password_hashes() {
     assert!(!contains_acl_users(&file));
 
     let older = folder.join("quorate-20200101T000000Z.rdb");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(&older, "").unwrap();
+    backup(server.port(), &folder, &["--pass", "s3cret"]).expect_success();
+    std::fs::rename(newest_backup(&folder).unwrap(), &older).unwrap();
     let options = ["--user", "copier", "--pass", "copies", "--keep", "1"];
     let output = backup(server.port(), &folder, &options).expect_incomplete();
     assert!(output.contains("list of users") && output.contains("settings"));
@@ -270,12 +270,13 @@ fn metrics_report_a_backup_made_before_the_server_started() {
         "--backup-every",
         "2147483647",
     ];
-    std::fs::write(
-        temp_dir.path().join("quorate-20200101T000000Z.rdb"),
-        "12345",
-    )
-    .unwrap();
-    let server = Server::start(&schedule);
+    let mut server = Server::start(&[]);
+    let file = temp_dir.path().join("quorate-20200101T000000Z.rdb");
+    backup(server.port(), temp_dir.path(), &[]).expect_success();
+    std::fs::rename(newest_backup(temp_dir.path()).unwrap(), &file).unwrap();
+    server.stop(libc::SIGTERM);
+    server.add_arguments(&schedule);
+    server.launch();
     let mut client = connect(server.port());
     eventually("the backup is found", || {
         backup_metric(&mut client, "last_timestamp_seconds") == 1_577_836_800
@@ -283,7 +284,10 @@ fn metrics_report_a_backup_made_before_the_server_started() {
     let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let age_s = backup_metric(&mut client, "last_age_seconds");
     assert!(age_s.abs_diff(now_s - 1_577_836_800) < 3600, "{age_s}");
-    assert_eq!(backup_metric(&mut client, "last_size_bytes"), 5);
+    assert_eq!(
+        backup_metric(&mut client, "last_size_bytes"),
+        file.metadata().unwrap().len()
+    );
     assert_eq!(backup_metric(&mut client, "last_status"), 1);
     let info = client.run("INFO persistence").text();
     assert_eq!(field(&info, "backup_last_time"), Some("1577836800"));
