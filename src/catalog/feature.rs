@@ -4,7 +4,7 @@
 //! needs no feature: its version is in its table.
 
 use super::Catalog;
-use super::version::{FOURTH, SECOND, THIRD};
+use super::version::{FIFTH, FOURTH, SECOND, THIRD};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
@@ -96,6 +96,8 @@ pub enum Feature {
     FlushBySlot,
     /// Version 3 of the Lua engine.
     LuaEngine3,
+    /// A change cannot lower the version that the catalog's row, and so a checkpoint, holds.
+    MonotonicVersionRow,
 }
 
 impl Feature {
@@ -147,6 +149,7 @@ impl Feature {
             | Feature::LoggedCauses
             | Feature::BackupCuts
             | Feature::ClientTables => FOURTH,
+            Feature::MonotonicVersionRow => FIFTH,
         }
     }
 

@@ -237,6 +237,12 @@ impl Catalog {
         {
             return self.apply_transaction_rows(change.rows);
         }
+        // A forced recovery names the version in the directory's file, which can lag behind the log.
+        if self.supports(Feature::MonotonicVersionRow)
+            && change.version().is_some_and(|named| named < self.version)
+        {
+            change = change.with_version(self.version);
+        }
         self.bump_revision(&mut change);
         let changes_moves = change.rows.iter().any(|row| row.table == Table::Moves);
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);

@@ -63,6 +63,19 @@ fn an_unsupported_cluster_version_is_rejected_with_upgrade_advice() {
 }
 
 #[test]
+fn a_change_lowers_the_stored_version_only_before_cluster_version_5() {
+    for (current, stored) in [(4, 3), (5, 5)] {
+        let mut catalog = Catalog::default();
+        for named in [current, 3] {
+            apply(&mut catalog, &CatalogChange::default().with_version(named)).unwrap();
+        }
+        assert_eq!(catalog.version(), current);
+        let loaded = Catalog::from_bytes(catalog.as_bytes()).unwrap();
+        assert_eq!(loaded.version(), stored);
+    }
+}
+
+#[test]
 fn an_unknown_or_malformed_change_is_rejected_without_effect() {
     let mut catalog = Catalog::default();
     let good = settings_change(&[("set-max-intset-entries", "7")]);

@@ -350,7 +350,7 @@ impl GroupRecovery {
         push(
             CATALOG_CHANGE_ID,
             &[&CatalogChange::default()
-                .with_version(version::THIRD)
+                .with_version(self.version.max(version::THIRD))
                 .to_bytes()],
         );
         if self.is_restored {

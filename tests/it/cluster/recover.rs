@@ -1,11 +1,44 @@
 //! Operator procedures after nodes are permanently lost.
 
-use crate::kit::{Cluster, NodeExit, Value, bulk, ok};
+use quorate::catalog::version::NEWEST;
+
+use crate::kit::{Cluster, NodeExit, Value, bulk, eventually, ok};
 
 /// Asserts a successful exit, and returns the output.
 fn expect_success(exit: NodeExit) -> String {
     assert!(exit.status.success(), "{}", exit.output);
     exit.output
+}
+
+#[test]
+fn a_checkpoint_from_after_a_forced_recovery_has_the_cluster_version() {
+    for version in [4, NEWEST] {
+        let limit = version.to_string();
+        let mut cluster = Cluster::on_loopback(2, &["--cluster-version-max", &limit]);
+        cluster.bootstrap(2);
+        let file = cluster.directory(0).join("version");
+        eventually("the version is saved", || {
+            std::fs::read_to_string(&file).is_ok_and(|text| text.trim() == limit)
+        });
+        cluster.kill(1);
+        cluster.wipe(1);
+        cluster.stop(0);
+        expect_success(cluster.run_to_exit(0, &["--cluster-recover", "--yes"]));
+        cluster.start(0, &[]);
+        let mut client = cluster.connect(0);
+        assert_eq!(client.run("SET key value"), ok());
+        let written = cluster.raft_number(0, "raft_applied_index");
+        assert_eq!(client.run("SAVE"), ok());
+        eventually("the log is purged", || {
+            cluster.raft_number(0, "raft_purged_index") >= written
+        });
+
+        cluster.start(1, &["--join", &cluster.address(0)]);
+        cluster.await_writable_voters(2);
+        cluster.expect_equal_digests();
+        assert!(cluster.raft_number(1, "raft_snapshots_taken") > 0);
+        assert_eq!(cluster.raft_field(1, "raft_cluster_version"), limit);
+    }
 }
 
 /// The operator believes that two of three nodes have lost their disks. One of them later returns with its old data.
