@@ -5,9 +5,11 @@ and a command that names a key twice in a transaction or script damages the next
 checkpoint. `avoid_shard_bugs` leaves out both.
 """
 
+import json
 import random
 import re
 import time
+from typing import Any
 
 from server import HOST, Client, wait_for
 
@@ -33,6 +35,8 @@ ZINCRBY %z 0.3 %v; ZREM %z %v; ZPOPMIN %z; ZPOPMAX %z %n; ZMPOP 2 %z %z MAX; ZDI
 ZUNIONSTORE %z 2 %z %e WEIGHTS %n 0.5; ZINTERSTORE %z 2 %z %z AGGREGATE MAX; PING; SRANDMEMBER %e;
 ZRANGESTORE %z %z %n %n REV; ZREMRANGEBYRANK %z %n %n; ZREMRANGEBYSCORE %z %n (%n;
 ZREMRANGEBYLEX %z [a (c""".split(";")
+# Arguments of the server, which `renamed_command` needs.
+RENAME = ["--rename-command", "STRLEN", "LENGTH"]
 VALUES = ["a", "b", "c", "0", "1", "-7", "007", "70000", "1.5", "w" * 70]
 
 
@@ -90,14 +94,35 @@ def oversized(client: Client) -> None:
     client.call("MSET", "k" * 70000, "long key", "long value", "v" * 2700000 + "end")
 
 
-def large_collections(client: Client) -> None:
+def large_collections(client: Client, p: str) -> None:
     """A value of each type above 128 KiB, which a snapshot writes in parts from 826ef0a on."""
     item = "#" + "p" * 12000
-    client.run(f"""RPUSH large:list {sequence(item, 12)}; SADD large:set {sequence(item, 12)};
-        HSET large:hash {sequence(f"f# {item}", 12)}; ZADD large:zset {sequence(f"# {item}", 12)};
-        HPEXPIREAT large:hash {YEAR_2500_MS} FIELDS 1 f3;
-        {sequence(f"XADD large:stream 1-# f {item};", 12)} XGROUP CREATE large:stream g 0;
-        XREADGROUP GROUP g one COUNT 2 STREAMS large:stream >""")
+    client.run(f"""RPUSH {p}list {sequence(item, 12)}; SADD {p}set {sequence(item, 12)};
+        HSET {p}hash {sequence(f"f# {item}", 12)}; ZADD {p}zset {sequence(f"# {item}", 12)};
+        HPEXPIREAT {p}hash {YEAR_2500_MS} FIELDS 1 f3;
+        {sequence(f"XADD {p}stream 1-# f {item};", 12)} XGROUP CREATE {p}stream g 0;
+        XREADGROUP GROUP g one COUNT 2 STREAMS {p}stream >""")
+
+
+def large_document(client: Client, p: str) -> None:
+    """Above 256 KiB, so a snapshot writes it in parts and a move needs several patches. Its array and its
+    object are trees of pages."""
+    items = [{"id": number, "text": "t" * 1500} for number in range(150)]
+    names = {f"n{number}": "v" * 500 for number in range(150)}
+    client.call("JSON.SET", f"{p}document", "$", json.dumps({"count": 0, "items": items, "names": names}))
+
+
+def large_filter(client: Client, p: str) -> None:
+    """As large, with few bits set, so that it compresses."""
+    client.run(f"BF.RESERVE {p}filter 0.01 220000; BF.MADD {p}filter {sequence('i#', 10)}")
+
+
+def change_large_values(client: Client, p: str, step: int) -> None:
+    """Follows `large_collections`, `large_document` and `large_filter`."""
+    client.run(f"""JSON.NUMINCRBY {p}document $.count 1; JSON.ARRINSERT {p}document $.items 70 {step};
+        JSON.DEL {p}document $.names.n{step}; JSON.SET {p}document $.names.new{step} [{step}];
+        BF.ADD {p}filter new{step}; LSET {p}list 5 {step}; SADD {p}set {step}; HSET {p}hash f5 {step};
+        ZINCRBY {p}zset 1 new; XADD {p}stream 2-{step} f v""")
 
 
 def changed_results(client: Client, p: str, avoid_shard_bugs: bool) -> None:
@@ -197,6 +222,75 @@ def version_3_features(client: Client, p: str) -> None:
     client.call("EVAL", late, "1", f"{p}late")
 
 
+def version_4_features(client: Client, p: str) -> None:
+    """What release a270b5b added, but for partitioning. Follows `encodings`."""
+    client.run("CONFIG SET ordered-pipelines yes bf-error-rate 0.02 bf-expansion-factor 3 bf-initial-size 4")
+    documents(client, p)
+    filters(client, p)
+    for key in ("document", "paged", "scaled"):
+        client.call("RESTORE", f"{p}restored:{key}", "0", client.call("DUMP", p + key))
+    client.run(f"""COPY {p}document {p}document DB 1; COPY {p}scaled {p}copy; RENAME {p}copy {p}renamed;
+        PEXPIREAT {p}renamed {YEAR_2500_MS}; PEXPIREAT {p}paged {YEAR_2500_MS};
+        ACL SETUSER {p}modules on >secret ~* +@json +@bloom -json.del""")
+    # The stored text has what a script that writes sees of the keyspace, and of Lua engine 3.
+    script = """cjson.decode_array_with_array_mt(true)
+        redis.call('SET', KEYS[1], cjson.encode({
+            redis.call('KEYS', ARGV[1]), redis.call('SCAN', 0, 'COUNT', 3), redis.call('RANDOMKEY'),
+            redis.call('MEMORY', 'USAGE', KEYS[2]), redis.call('MEMORY', 'USAGE', KEYS[3]),
+            redis.call('OBJECT', 'ENCODING', KEYS[4]), redis.call('JSON.ARRLEN', KEYS[3]), cjson.decode('[]')}))"""
+    client.call("EVAL", script, "4", f"{p}seen", f"{p}hash", f"{p}paged", f"{p}untouched", f"{p}restored:*")
+    watch_over_a_flush(client, p)
+
+
+def documents(client: Client, p: str) -> None:
+    """Every JSON write command, on every kind of value and path."""
+    numbers = [0, -1, 300, 70000, 2**63 - 1, -(2**63), 2**64 - 1, 1.0, 0.1, -1e300]
+    texts = ["", 'é😀"\\\n\0', "s" * 300]
+    value = {"z": None, "on": True, "numbers": numbers, "texts": texts, "ü": {}, "n": 2, "s": "a", "list": []}
+    client.call("JSON.SET", f"{p}document", "$", json.dumps(value, ensure_ascii=False).encode().decode("latin-1"))
+    d = f"{p}document"
+    client.run(f"""JSON.SET {d} $.new {{"a":{{"n":1}},"b":[1],"c":3,"d":4,"e":5}} NX; JSON.SET {d} .s "b" XX;
+        JSON.NUMINCRBY {d} $..n 1; JSON.NUMMULTBY {d} .n 1.5; JSON.NUMPOWBY {d} $.new.a.n 3; JSON.TOGGLE {d} $.on;
+        JSON.STRAPPEND {d} $.texts[?(@=~"^s")] "!"; JSON.ARRAPPEND {d} $.list 1 2 3 4 5 [6];
+        JSON.ARRINSERT {d} $.list -1 false; JSON.ARRPOP {d} $.list 1; JSON.ARRTRIM {d} $.list 1 -1;
+        JSON.DEL {d} $.list[?(@==4)]; JSON.FORGET {d} .new.c; JSON.CLEAR {d} $.new.b;
+        JSON.MERGE {d} $.new {{"d":null,"f":{{"g":1}}}}; JSON.MSET {p}scalar $ 7 {d} $.new.e "e";
+        JSON.SET {p}rounded $ [0.1,2.7] FPHA FP16; JSON.SET {p}deep $ {"[" * 127}{"]" * 127};
+        JSON.SET {p}paged $ [{",".join(f'"{number}{"p" * 60}"' for number in range(100))}];
+        JSON.DEL {p}paged $[10:40:3]; JSON.SET {p}deleted $ 1; JSON.DEL {p}deleted""")
+    client.pipeline(f"JSON.MSET {p}scalar $ 8 {d} $.absent.child 1")  # Fails, and changes nothing.
+
+
+def filter_chunks(client: Client, key: str) -> list[tuple[int, list[Any]]]:
+    """Each cursor of BF.SCANDUMP with its reply, but for the last reply, which is empty."""
+    chunks, cursor = [], 0
+    while (reply := client.call("BF.SCANDUMP", key, str(cursor)))[0]:
+        chunks.append((cursor, reply))
+        cursor = reply[0]
+    return chunks
+
+
+def filters(client: Client, p: str) -> None:
+    """Every write command of Bloom filters: an empty one, a full one, and some with several layers."""
+    client.run(f"""BF.RESERVE {p}empty 0.001 50; BF.ADD {p}default a; BF.MADD {p}default {sequence("i#", 8)};
+        BF.RESERVE {p}scaled 0.01 4 EXPANSION 2; BF.MADD {p}scaled {sequence("i#", 40)};
+        BF.INSERT {p}full CAPACITY 3 ERROR 0.001 NONSCALING ITEMS a b c d""")
+    for _, (cursor, chunk) in filter_chunks(client, f"{p}scaled"):
+        client.call("BF.LOADCHUNK", f"{p}loaded", str(cursor), chunk)
+    client.run(f"BF.INSERT {p}loaded NOCREATE ITEMS more")
+
+
+def watch_over_a_flush(client: Client, p: str) -> None:
+    """The transaction commits only from cluster version 4 on."""
+    client.run(f"""SELECT 13; SET flushed 1; WATCH {p}absent; FLUSHDB; SELECT 0;
+        MULTI; SET {p}committed:flush 1; EXEC""")
+
+
+def renamed_command(client: Client) -> None:
+    """A script whose log entry has the renames of its node. Needs RENAME."""
+    client.call("EVAL", "redis.call('SET', KEYS[1], redis.call('LENGTH', KEYS[2]))", "2", "length", "a_text")
+
+
 def once_requests(p: str) -> list[str]:
     """A command and a transaction under WITH ONCE. After `receipts`, they are retries."""
     return f"""WITH ONCE {{{p}}}receipt1 600000 INCRBY {{{p}}}balance 5; MULTI; DECR {{{p}}}balance;
@@ -253,6 +347,30 @@ def single_slot_writes(client: Client, p: str) -> None:
     client.call("FUNCTION", "LOAD", f"#!lua name={p}lib\nredis.register_function('{p}f', {body})")
     client.call("SCRIPT", "LOAD", "return 1")
     client.run(f"ACL SETUSER {p}user on >secret ~{p}* +get; CONFIG SET hash-max-listpack-entries 300")
+
+
+def single_slot_documents_and_filters(client: Client, p: str) -> None:
+    for number in range(12):
+        k = f"{p}{{{number}}}"
+        client.run(f"""JSON.SET {k}j $ {{"a":[{number}]}}; JSON.ARRAPPEND {k}j $.a 1.5;
+            BF.INSERT {k}b CAPACITY 2 ITEMS a b c""")
+    client.run("CONFIG SET ordered-pipelines yes bf-initial-size 4")
+
+
+def send_cross_group_scripts(client: Client, p: str) -> int:
+    """Sends a transaction with scripts that sets `a` and `b`, which are in different groups, and returns the
+    number of its replies. Follows `single_slot_writes`."""
+    client.send("MULTI")
+    for key in ("a", "b"):
+        client.send("EVAL", "redis.call('SET', KEYS[1], 'committed')", "1", key)
+        client.send("FCALL", f"{p}f", "1", f"{{{key}}}calls")
+    client.send("EXEC")
+    return 6
+
+
+def cross_group_scripts(client: Client, p: str) -> None:
+    replies = [client.read() for _ in range(send_cross_group_scripts(client, p))]
+    assert replies[-1][::2] == [None, None], replies
 
 
 def replication_and_eviction(client: Client, source: Client, source_port: int) -> None:

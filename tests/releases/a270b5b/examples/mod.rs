@@ -1,0 +1,16 @@
+mod api_embed_arguments_0;
+mod api_embed_changes_0;
+mod api_embed_command_0;
+mod api_embed_map_entry_0;
+mod api_embed_map_mod_0;
+mod api_embed_session_0;
+mod api_embed_state_0;
+mod api_embed_watch_0;
+mod examples_ledger;
+mod examples_shared_map;
+mod exports;
+mod lib_0;
+mod lib_1;
+mod lib_2;
+mod lib_3;
+mod readme_0;
