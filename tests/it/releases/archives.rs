@@ -8,7 +8,7 @@ use crate::groups::await_reply;
 use crate::kit::{Cluster, Node, program};
 
 /// The folders in `tests/releases/` that have archives. `0.2.0` is from a commit before release `826ef0a`.
-const RELEASES: [&str; 2] = ["0.2.0", "826ef0a"];
+const RELEASES: [&str; 3] = ["0.2.0", "826ef0a", "a270b5b"];
 
 #[test]
 fn an_archive_from_each_release_restores() {

@@ -48,9 +48,11 @@ pub fn release_binary(commit: &str) -> PathBuf {
     path
 }
 
-pub(super) fn run_checked(command: &mut Command) {
+/// Runs a command that must succeed, and returns its standard output.
+pub(super) fn run_checked(command: &mut Command) -> String {
     let output = command.output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}:\n{errors}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }

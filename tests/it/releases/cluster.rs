@@ -1,9 +1,11 @@
 //! The current build must start on the data directories that the clusters of each earlier release wrote (the
 //! *fixtures*). The nodes run in a network namespace, so that they can keep their recorded addresses.
 
+use quorate::catalog::version::NEWEST;
+
 use super::RELEASES;
 use super::fixture::{Fixture, write_probe_key};
-use crate::kit::{Cluster, Connection, Value, bulk, integer, ok, skip};
+use crate::kit::{Cluster, Connection, Value, bulk, field, integer, ok, skip};
 
 /// The indexes of the three nodes in the `cluster` fixture: one lags behind and has an uncommitted log tail, one has a
 /// recent checkpoint, and one has the whole log and no checkpoint.
@@ -133,6 +135,47 @@ fn an_earlier_releases_cluster_with_zones_and_a_witness_starts() {
         // Stop the other data node, so that the quorum needs the witness.
         nodes.cluster.stop(nodes.cluster.leader() ^ 1);
         nodes.verify(&[nodes.cluster.leader()]);
+    }
+}
+
+/// The checkpoint of release `a270b5b` says version 3, although the node ran at version 4.
+#[test]
+fn a_node_that_an_earlier_release_recovered_reaches_the_newest_version_and_takes_members() {
+    for release in &RELEASES[4..] {
+        let Some(mut nodes) = FixtureCluster::unpack(release, "recovered") else {
+            return;
+        };
+        for node in 0..2 {
+            nodes.start(&[node]);
+            nodes.verify(&[node]);
+            nodes.cluster.poll_until_some("the version", |cluster| {
+                let version = cluster.raft_number(node, "raft_cluster_version");
+                (version == u64::from(NEWEST)).then_some(())
+            });
+        }
+    }
+}
+
+#[test]
+fn a_node_that_an_earlier_release_quarantined_stays_quarantined() {
+    for release in &RELEASES[4..] {
+        let Some(mut nodes) = FixtureCluster::unpack(release, "quarantined") else {
+            return;
+        };
+        // Without peers, it can know of its divergence only from its directory.
+        nodes.start(&[2]);
+        nodes.cluster.poll_until_some("the alarm", |cluster| {
+            let info = cluster.try_run(2, "INFO raft")?.text();
+            (field(&info, "raft_digest_alarm") == Some("1")).then_some(())
+        });
+        nodes.start(&[0, 1]);
+        for node in 0..2 {
+            nodes.fixture.verify_replies(&mut nodes.connect(node));
+        }
+        nodes.cluster.poll_until_some("the quarantine", |cluster| {
+            (cluster.raft_number(2, "raft_quarantined") == 1).then_some(())
+        });
+        crate::groups::await_reply(&nodes.cluster, 2, "GET a", "right");
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::process::Command;
 
+use quorate::catalog::version::NEWEST;
+
 use super::RELEASES;
 use super::fixture::{Fixture, write_probe_key};
-use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, integer, ok};
+use crate::kit::{Connection, Node, Server, TEST_TIMEOUT, bulk, eventually, integer, ok};
 
 #[allow(dead_code)]
 #[path = "../../releases/application.rs"]
@@ -48,6 +50,43 @@ fn a_checkpoint_with_a_segment_log_from_each_release_loads() {
 #[test]
 fn a_checkpoint_with_a_fjall_log_from_each_release_loads() {
     expect_fixture_loads("fjall-checkpoint");
+}
+
+#[test]
+fn a_directory_held_at_cluster_version_3_loads_and_rises_only_when_it_is_released() {
+    for release in &RELEASES[4..] {
+        let fixture = Fixture::unpack(release, "held");
+        let directory = fixture.directory(0);
+        let stored_version = || std::fs::read_to_string(directory.join("version")).unwrap();
+        let args = [fixture.settings(0), vec!["--cluster-version-max", "3"]].concat();
+        let mut node = Node::start(&directory, &args);
+        let mut client = node.connect();
+        fixture.verify(&mut client);
+        assert!(client.run("JSON.SET new $ 1").is_error("ERR"));
+        assert_eq!(stored_version(), "3\n");
+
+        assert_eq!(client.run("CONFIG SET cluster-version-max 0"), ok());
+        eventually("the newest cluster version", || {
+            stored_version() == format!("{NEWEST}\n")
+        });
+        eventually("documents are accepted", || {
+            client.run("JSON.SET new $ 1") == ok()
+        });
+        node.kill();
+
+        // The entries of both versions are replayed, each under its own rules.
+        let mut node = fixture.start(4);
+        let mut client = node.connect();
+        assert_eq!(client.run("JSON.DEL new"), integer(1));
+        fixture.verify(&mut client);
+        assert_eq!(client.run("SAVE"), ok());
+        node.stop();
+        fixture.verify(&mut fixture.start(2).connect());
+
+        // Without the line, the version rises at the first start.
+        let fixture = Fixture::unpack(release, "held");
+        fixture.verify(&mut fixture.start(1).connect());
+    }
 }
 
 #[test]

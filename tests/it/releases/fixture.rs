@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
 use super::binary::run_checked;
-use crate::kit::{Connection, Node, Value, encode};
+use crate::kit::{Connection, Node, Value, encode, field};
 
 /// The path of the file `name` among a release's fixtures.
 pub fn fixture_path(release: &str, name: &str) -> PathBuf {
@@ -102,8 +102,17 @@ impl Fixture {
         Node::start(&self.directory(0), &args)
     }
 
-    /// Checks that every query gets the reply that the release gave.
+    /// Checks that every query gets the reply that the release gave, and that the replay has matched the digests that
+    /// the release logged.
     pub fn verify(&self, client: &mut Connection) {
+        self.verify_replies(client);
+        let info = client.run("INFO raft").text();
+        let alarm = field(&info, "raft_digest_alarm");
+        assert_eq!(alarm, Some("0"), "{}: {info}", self.archive.display());
+    }
+
+    /// Like [`Fixture::verify`], for a cluster whose divergence alarm may be on.
+    pub fn verify_replies(&self, client: &mut Connection) {
         self.verify_queries(&self.expected.queries, client);
     }
 

@@ -3,6 +3,7 @@
 
 mod access;
 mod archives;
+mod backups;
 mod binary;
 mod cluster;
 mod damaged;
@@ -17,4 +18,4 @@ mod surface;
 pub use binary::release_binary;
 
 /// The commit hashes of the releases, oldest first.
-pub const RELEASES: [&str; 4] = ["1d47c92", "1286908", "d9f6588", "826ef0a"];
+pub const RELEASES: [&str; 5] = ["1d47c92", "1286908", "d9f6588", "826ef0a", "a270b5b"];

@@ -50,6 +50,12 @@ fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_releas
     check_ids_change_feeds_and_backups("826ef0a");
 }
 
+#[test]
+#[ignore = "long: builds release a270b5b"]
+fn raft_groups_keep_their_ids_change_feeds_and_backups_in_an_upgrade_from_release_a270b5b() {
+    check_ids_change_feeds_and_backups("a270b5b");
+}
+
 fn check_ids_change_feeds_and_backups(release: &str) {
     let old = release_binary(release);
     let mut cluster =
@@ -176,6 +182,12 @@ fn a_partitioned_upgrade_from_d9f6588_under_load_can_be_held_back_and_keeps_ever
 #[ignore = "long: builds release 826ef0a"]
 fn a_partitioned_upgrade_from_826ef0a_under_load_can_be_held_back_and_keeps_every_write() {
     check_held_back_upgrade_under_load("826ef0a", 3);
+}
+
+#[test]
+#[ignore = "long: builds release a270b5b"]
+fn a_partitioned_upgrade_from_a270b5b_under_load_can_be_held_back_and_keeps_every_write() {
+    check_held_back_upgrade_under_load("a270b5b", 4);
 }
 
 fn check_held_back_upgrade_under_load(release: &str, cluster_version: u64) {

@@ -174,6 +174,12 @@ fn an_upgrade_from_826ef0a_with_rollbacks_and_a_split_keeps_every_write() {
     check_rolling_upgrade_from("826ef0a");
 }
 
+#[test]
+#[ignore = "long: builds release a270b5b"]
+fn an_upgrade_from_a270b5b_with_rollbacks_and_a_split_keeps_every_write() {
+    check_rolling_upgrade_from("a270b5b");
+}
+
 fn check_rolling_upgrade_from(release: &str) {
     let (old, new) = (&*release_binary(release), program());
     let mut cluster = MixedVersionCluster {

@@ -28,6 +28,11 @@ mod examples_d9f6588;
 #[path = "../../releases/826ef0a/examples/mod.rs"]
 mod examples_826ef0a;
 
+#[rustfmt::skip]
+#[allow(warnings, clippy::all)]
+#[path = "../../releases/a270b5b/examples/mod.rs"]
+mod examples_a270b5b;
+
 /// Asserts that `exists` holds for each item of `kind` (`command`, `setting`, `flag` or `route`) in every release's
 /// `surface.txt`, which lists that release's public interface.
 fn expect_released_items_exist(kind: &str, mut exists: impl FnMut(&str) -> bool) {
