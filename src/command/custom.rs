@@ -4,6 +4,11 @@
 //! stored in the Raft log as one of two placeholder commands, one for writes and one for reads ([`encode_command`]),
 //! with its name as the first argument. Like scripts, custom commands run on every replica when their log entry is
 //! applied.
+//!
+//! Invariants
+//! - A command that declares keys can touch only those that its request has, which may be none. Any other command may
+//!   touch any key, so it runs on all keyspaces ([`key_scope`]).
+//! - A command's shards follow from its definition, never from the slot in its log header.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -29,7 +34,7 @@ const WRITE_PLACEHOLDER_ID: u16 = 760;
 const READ_PLACEHOLDER_ID: u16 = 761;
 
 /// The id of the first custom command.
-pub(super) const FIRST_ID: u16 = 896;
+const FIRST_ID: u16 = 896;
 
 /// The maximum number of custom commands, since ACL permissions cover only ids below `COMMAND_IDS_MAX`.
 const CUSTOM_COMMANDS_MAX: usize = COMMAND_IDS_MAX - FIRST_ID as usize;
@@ -142,6 +147,20 @@ fn by_name(name: &[u8]) -> Option<&'static CustomCommand> {
     index.ok().map(|index| &COMMANDS[index])
 }
 
+/// Whether a logged command with this id carries a custom command.
+#[inline]
+pub fn is_placeholder(id: u16) -> bool {
+    matches!(id, WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID)
+}
+
+impl Spec {
+    /// Whether an application has registered the command. Its name may then be that of a newer built-in one.
+    #[inline]
+    pub fn is_custom(&self) -> bool {
+        self.id >= FIRST_ID
+    }
+}
+
 /// Encodes a custom command for the log. The counterpart for built-in commands is [`mutation::write`].
 #[cold]
 fn encode_custom_command(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) {
@@ -200,7 +219,7 @@ pub fn unregistered_name(spec: &Spec, bytes: &[u8]) -> Option<String> {
 /// command.
 pub(super) fn key_scope(spec: &Spec, args: Args<'_>) -> Option<KeyScope> {
     let (custom, _) = resolve_placeholder(spec, args);
-    (custom.id >= FIRST_ID).then_some(match custom.keys {
+    custom.is_custom().then_some(match custom.keys {
         Keys::None => KeyScope::All,
         _ => KeyScope::Named,
     })
@@ -219,7 +238,13 @@ pub(super) fn run(
     spec.for_each_key(args, |index| keys.push(args.get(index)));
     let allowed = match spec.keys {
         Keys::None if context.catalog.is_partitioned() => AllowedKeys::Slots(Vec::new()),
-        Keys::None => AllowedKeys::All(&[]),
+        Keys::None => {
+            assert!(
+                context.dataset.is_complete(),
+                "a command that may touch any key lacks other shards"
+            );
+            AllowedKeys::All(&[])
+        }
         _ => AllowedKeys::Named(context.db as u8, &keys),
     };
     let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.next_u64()));
@@ -259,7 +284,7 @@ impl CommandContext for Invocation<'_, '_> {
     fn call(&mut self, args: Args<'_>) -> Reply<'static> {
         // Unbounded recursion would crash every node, and again on each replay.
         let named = args.try_get(0).and_then(table::by_name);
-        if named.is_some_and(|spec| spec.id >= FIRST_ID) {
+        if named.is_some_and(Spec::is_custom) {
             let message = "ERR a command of the application cannot call another one";
             return Reply::Error(Error::from_static(message));
         }

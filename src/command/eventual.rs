@@ -66,7 +66,7 @@ const ALLOWED_COMMANDS: &[&str] = &[
 
 /// Whether the command is in `ALLOWED_COMMANDS`. Checks the id too, because a custom command may shadow a listed name.
 fn is_in_allowlist(spec: &Spec) -> bool {
-    spec.id < super::custom::FIRST_ID && ALLOWED_COMMANDS.contains(&spec.name)
+    !spec.is_custom() && ALLOWED_COMMANDS.contains(&spec.name)
 }
 
 /// Whether a command is allowed, indexed by command id.

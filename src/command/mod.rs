@@ -123,6 +123,7 @@ pub use once::{
 pub use permission::{DenialReason, PermissionDenial, check_permission};
 pub use placement::{
     is_keyspace_wide, placement, placement_error, placement_in_scope, placement_in_transaction,
+    single_slot,
 };
 #[cfg(test)]
 pub(crate) use rename::encode_renames;

@@ -129,7 +129,7 @@ impl Once<'_> {
 /// depends on the node.
 pub fn check_supports_once(spec: &Spec) -> Result<(), Error> {
     match spec.route {
-        Route::Read | Route::Write if spec.has_keys() || spec.id >= super::custom::FIRST_ID => {
+        Route::Read | Route::Write if spec.has_keys() || spec.is_custom() => {
             node_dependent_reply_error(spec).map_or(Ok(()), Err)
         }
         _ => Err(unsupported_error(spec, "it does not act on named keys")),

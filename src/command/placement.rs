@@ -1,7 +1,8 @@
-//! Which Raft group runs a command, in a partitioned cluster (one whose slots are divided among several groups).
+//! Where a command runs: on which shard of a node, and in which Raft group of a partitioned cluster (one whose slots are
+//! divided among several groups).
 
 use crate::base::slot::{Placement, slot_of};
-use crate::catalog::CatalogChange;
+use crate::catalog::{Catalog, CatalogChange};
 use crate::net::resp::{Args, Error};
 
 use super::families::scripting::CACHE_SCRIPT_ID;
@@ -11,7 +12,9 @@ use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
 use super::pops::puts_elements_back;
 use super::replicaof::is_replicaof_command;
 use super::spec::{Combine, Group, KeyScope, Route, Spec};
-use super::transaction::{CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_watched_key};
+use super::transaction::{
+    CATALOG_CHANGE_ID, EXEC_ID, decode_queued_command, for_each_db_key, for_each_watched_key,
+};
 use super::{cross_group, fan_out};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -26,6 +29,31 @@ const SWAPDB: Placement =
 const ALL_SLOTS_IN_TRANSACTION: Placement = Placement::Unsupported(
     "ERR a command over all keys cannot run inside MULTI in a partitioned cluster: send it on its own",
 );
+
+/// The slot whose shard can run a client's command alone, on a node with any number of shards; 0 for a command that
+/// touches no key. `None` if the command may need several shards.
+#[inline]
+pub fn single_slot(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> Option<u16> {
+    match spec.is_single_key() {
+        true => Some(slot_of(args.get(1))),
+        false => slot_of_non_single_key_command(catalog, spec, args),
+    }
+}
+
+fn slot_of_non_single_key_command(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> Option<u16> {
+    // The keys that a script may touch depend on the replicated scripts and settings at its log position.
+    if spec.group == Group::Scripting && spec.has_keys() {
+        return None;
+    }
+    let (mut first, mut has_several) = (None, false);
+    let scope = for_each_db_key(catalog, spec, 0, args, &mut |_, key| {
+        if !has_several {
+            let slot = slot_of(key);
+            has_several = slot != *first.get_or_insert(slot);
+        }
+    });
+    (!has_several && scope < KeyScope::All).then(|| first.unwrap_or(0))
+}
 
 /// Determines which Raft group runs a data command under `keyspace-scope group`. The result depends only on the request.
 #[inline]

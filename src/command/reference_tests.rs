@@ -6,7 +6,7 @@ use super::introspect::group_name;
 use super::missing::{UNSUPPORTED_COMMANDS, UNSUPPORTED_TYPES};
 use super::syntax::usage;
 use super::table::CLIENT_COMMANDS;
-use super::{Route, Spec, custom, eventual_db_error};
+use super::{Route, Spec, eventual_db_error};
 use crate::base::config::reference_tests::assert_page_is_current;
 
 const INTRODUCTION: &str = "\
@@ -51,7 +51,7 @@ fn table_row(spec: &Spec) -> String {
 #[test]
 fn golden_commands_page_is_current() {
     let mut specs: Vec<&Spec> = CLIENT_COMMANDS.to_vec();
-    specs.retain(|spec| spec.id < custom::FIRST_ID);
+    specs.retain(|spec| !spec.is_custom());
     specs.sort_by_key(|spec| (group_name(spec.group), spec.name));
     let mut page = INTRODUCTION.to_string();
     for specs in specs.chunk_by(|entry, other| entry.group == other.group) {

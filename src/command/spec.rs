@@ -418,7 +418,8 @@ impl Spec {
         !matches!(self.keys, Keys::None)
     }
 
-    /// Whether the only key is argument 1, which is the fast path for routing.
+    /// Whether every request has exactly one key, at argument 1, which is the fast path for routing. False if the arity
+    /// lets a client omit that key, as a custom command's can.
     #[inline]
     pub fn is_single_key(&self) -> bool {
         matches!(
@@ -428,7 +429,7 @@ impl Spec {
                 last: 1,
                 ..
             }
-        )
+        ) && self.arity.unsigned_abs() > 1
     }
 
     /// Whether this request is certain to run quickly, so that its duration need not be measured: it does little work

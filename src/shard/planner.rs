@@ -7,8 +7,8 @@ use crate::base::limits::{CORES_MAX, LOANS_PER_GATHER_MIN};
 use crate::base::slot::{SLOTS, ShardSet, shard_of, slot_of};
 use crate::command::mutation::Trailer;
 use crate::command::{
-    KeyScope, MultiShardKind, Renames, ScriptReach, ScriptUse, Spec, by_id, decode_queued_command,
-    for_each_db_key_without_catalog, mutation, pops,
+    KeyScope, MultiShardKind, Renames, ScriptReach, ScriptUse, Spec, by_id, custom,
+    decode_queued_command, for_each_db_key_without_catalog, mutation, pops,
 };
 use crate::net::resp::{Args, Span};
 
@@ -119,7 +119,8 @@ impl Planner {
         spans: &mut Vec<Span>,
     ) -> Option<usize> {
         let header = mutation::parse_header(bytes)?;
-        if usize::from(header.slot) < SLOTS {
+        // Releases up to 0.3.0 logged slot 0 for a custom command that may touch any key.
+        if usize::from(header.slot) < SLOTS && !custom::is_placeholder(header.id) {
             self.push(
                 shard_of(header.slot, self.shards),
                 item,

@@ -7,8 +7,8 @@ use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
 use crate::command::session::Role;
 use crate::command::{
-    Flags, Group, KeyScope, Keys, Route, Spec, by_name, has_uncached_script, is_db_independent,
-    is_replicaof_command, may_be_provisional, mutation, resolve, runs_script,
+    Flags, Route, Spec, by_name, has_uncached_script, is_db_independent, may_be_provisional,
+    mutation, resolve, runs_script, single_slot,
 };
 use crate::data::keyspace::Hash64;
 use crate::features::tracking::clear_caching_override;
@@ -335,44 +335,9 @@ impl Engine {
             // this node would hash the key only for that purpose, so store no slot.
             return ShardTarget::One(mutation::NO_SINGLE_SLOT, 0);
         }
-        if spec.is_single_key() {
-            let slot = slot_of(args.get(1));
-            return ShardTarget::One(slot, shard_of(slot, shards));
-        }
-        if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
-            return ShardTarget::Many;
-        }
-        if is_replicaof_command(spec) {
-            return ShardTarget::Many;
-        }
-        if matches!(spec.keys, Keys::None) {
-            return ShardTarget::One(0, 0);
-        }
-        // The keys that a script may touch depend on the replicated scripts and settings at its log position.
-        if spec.group == Group::Scripting {
-            return ShardTarget::Many;
-        }
-        let mut target: Option<(u16, usize)> = None;
-        let mut many = false;
-        let scope = crate::command::for_each_db_key(&self.catalog, spec, 0, args, &mut |_, key| {
-            if many {
-                return;
-            }
-            let slot = slot_of(key);
-            let shard = shard_of(slot, shards);
-            match target {
-                None => target = Some((slot, shard)),
-                // Compare slots rather than shards: the slot in the Raft log entry must be valid on nodes with any
-                // number of shards.
-                Some((first, _)) if first != slot => many = true,
-                Some(_) => {}
-            }
-        });
-        match target {
-            Some((slot, shard)) if !many && scope < KeyScope::All => ShardTarget::One(slot, shard),
-            // No key at all: the handler will report the error.
-            None => ShardTarget::One(0, 0),
-            Some(_) => ShardTarget::Many,
+        match single_slot(&self.catalog, spec, args) {
+            Some(slot) => ShardTarget::One(slot, shard_of(slot, shards)),
+            None => ShardTarget::Many,
         }
     }
 

@@ -13,9 +13,9 @@ use crate::command::golden::grammar::{
 };
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, RELEASE_SLOTS_ID};
 use crate::command::session::WatchedKey;
-use crate::command::{EXEC_ID, KEY_VERSION_ID, KeyScope, Keys, Rng, Route, Spec};
+use crate::command::{EXEC_ID, KEY_VERSION_ID, Rng, Route, Spec};
 use crate::command::{ONCE_ID, Once, OnceSender, check_supports_once};
-use crate::command::{by_id, by_name, encode_watched_keys, for_each_db_key, mutation, resolve};
+use crate::command::{by_id, by_name, encode_watched_keys, mutation, resolve, single_slot};
 use crate::data::keyspace::{DigestRequest, ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
@@ -455,24 +455,9 @@ pub(super) fn reply_check_for(spec: &Spec) -> ReplyCheck {
     }
 }
 
-/// The hash slot that a node with several shards stores in a command's log header, computed as the `node` module does.
+/// The hash slot that a node with several shards stores in a command's log header.
 pub(super) fn slot_for_log_header(spec: &Spec, args: Args<'_>) -> u16 {
-    if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
-        return mutation::NO_SINGLE_SLOT;
-    }
-    if matches!(spec.keys, Keys::None) {
-        return 0;
-    }
-    let mut slots = Vec::new();
-    let scope = for_each_db_key(&Catalog::default(), spec, 0, args, &mut |_, key| {
-        slots.push(slot_of(key));
-    });
-    slots.dedup();
-    match slots[..] {
-        [slot] if scope < KeyScope::All => slot,
-        [] if scope < KeyScope::All => 0,
-        _ => mutation::NO_SINGLE_SLOT,
-    }
+    single_slot(&Catalog::default(), spec, args).unwrap_or(mutation::NO_SINGLE_SLOT)
 }
 
 pub(super) fn words(line: &str) -> Vec<String> {
