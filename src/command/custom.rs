@@ -113,8 +113,11 @@ pub fn are_any_registered() -> bool {
 /// Registers a command in this process. Its id is assigned when the table is built.
 ///
 /// # Errors
-/// The table is already built, is full, or has a custom command of this name.
+/// No request can have the command's keys. Or the table is already built, is full, or has a custom command of this name.
 pub fn register(spec: Spec, callback: CustomHandler) -> Result<(), String> {
+    if let Some(reason) = key_range_error(&spec) {
+        return Err(format!("the command '{}' {reason}", spec.name));
+    }
     let mut registered = REGISTRATIONS.lock();
     let Some(all) = &mut *registered else {
         let message =
@@ -131,6 +134,27 @@ pub fn register(spec: Spec, callback: CustomHandler) -> Result<(), String> {
     }
     all.push((spec, callback));
     Ok(())
+}
+
+/// Why a command's key range is invalid, if it is. The range may end after the last argument.
+fn key_range_error(spec: &Spec) -> Option<String> {
+    let Keys::Range { first, last, .. } = spec.keys else {
+        return None;
+    };
+    if first < 1 {
+        Some("has its first key at argument 0, which is its name: keys are counted from 1".into())
+    } else if (0..first).contains(&last) {
+        Some(format!(
+            "has its last key at argument {last}, before its first key at argument {first}"
+        ))
+    } else if (1..=first).contains(&spec.arity) {
+        let count = spec.arity - 1;
+        Some(format!(
+            "has its first key at argument {first}, but its argument count is {count}"
+        ))
+    } else {
+        None
+    }
 }
 
 /// Whether this lower-case name is unavailable to custom commands. Built-in commands added after cluster version 1 do

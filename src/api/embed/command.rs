@@ -138,12 +138,19 @@ impl Command {
         self
     }
 
-    /// Declares the arguments `first` to `last`, counted from 1, as the only keys that the command accesses. Without
-    /// this declaration it may access any key, and all shards of the node pause while it runs.
+    /// Declares the arguments `first` to `last`, counted from 1, as the only keys that the command accesses. A `last` of
+    /// `usize::MAX` means the last argument. Accessing another key or database, or all keys as `DBSIZE` does, is an
+    /// error.
+    ///
+    /// This does not require the arguments. Unless [`Command::args`] or [`Command::at_least`] does, the command also
+    /// runs for a request that omits some or all of its keys.
+    ///
+    /// Without this declaration the command may access any key, and all shards of the node pause while it runs. In a
+    /// partitioned cluster it may then access no key.
     pub fn keys(mut self, first: usize, last: usize) -> Command {
         self.keys = Keys::Range {
-            first: first.clamp(1, i32::MAX as usize) as i32,
-            last: last.min(i32::MAX as usize) as i32,
+            first: i32::try_from(first).unwrap_or(i32::MAX),
+            last: i32::try_from(last).unwrap_or(i32::MAX),
             step: 1,
         };
         self
@@ -158,7 +165,8 @@ impl Command {
     /// Registers the command for all nodes that this process starts.
     ///
     /// # Errors
-    /// [`Error::Command`] if the name is taken or invalid, or a node has already been started.
+    /// [`Error::Command`] if the name is taken or invalid, or a node has already been started. Also if the range of
+    /// [`Command::keys`] starts at 0, ends before it starts, or starts after the count of [`Command::args`].
     pub fn register(self) -> Result<(), Error> {
         let refuse = |reason: String| Err(Error::Command(format!("ERR {reason}")));
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
