@@ -74,10 +74,10 @@ pub trait CommandContext {
     fn random(&mut self) -> u64;
 }
 
-/// A custom command's handler; argument 0 is the name. It must be deterministic: a function of the arguments and of the
+/// A custom command's handler; word 0 is the name. It must be deterministic: a function of the arguments and of the
 /// results from [`CommandContext`].
 pub type CustomHandler =
-    Box<dyn Fn(&mut dyn CommandContext, Args<'_>) -> Outcome<'static> + Send + Sync>;
+    Box<dyn Fn(&mut dyn CommandContext, &[&[u8]]) -> Outcome<'static> + Send + Sync>;
 
 struct CustomCommand {
     spec: &'static Spec,
@@ -271,6 +271,11 @@ pub(super) fn run(
         }
         _ => AllowedKeys::Named(context.db as u8, &keys),
     };
+    let mut words = Vec::from_iter(args.iter_from(0));
+    // A client's spelling of the name survives only in a read on its own core.
+    if !context.in_script {
+        words[0] = spec.name.as_bytes();
+    }
     let (now_ms, rng) = (context.now_ms, Rng::new(context.rng.next_u64()));
     let mut invocation = Invocation {
         calls: ScriptCallHandler::new(context, inner, args, allowed, !spec.writes(), false),
@@ -280,7 +285,7 @@ pub(super) fn run(
         is_in_server_code: Cell::new(false),
     };
     let result = catch_unwind(AssertUnwindSafe(|| {
-        (custom.callback)(&mut invocation, args)
+        (custom.callback)(&mut invocation, &words)
     }));
     Some(match result {
         Ok(outcome) => outcome,

@@ -89,8 +89,8 @@ impl Replica<'_> {
 }
 
 impl Command {
-    /// Defines a write command. `run` receives the arguments, starting with the command name. An error from `run` is
-    /// returned to the client.
+    /// Defines a write command. `run` receives the arguments, starting with the command name: in lower case, or as a
+    /// calling script spells it. An error from `run` is returned to the client.
     pub fn write<F>(name: &str, run: F) -> Command
     where
         F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,
@@ -117,9 +117,7 @@ impl Command {
             flags,
             summary: "A command of the application.".into(),
             callback: Box::new(move |replica, args| {
-                let args: Vec<&[u8]> = args.iter_from(0).collect();
-                let reply = run(&mut Replica(replica), &args);
-                reply
+                run(&mut Replica(replica), args)
                     .map(Into::into)
                     .map_err(|error| resp::Error::new(error.text()))
             }),
