@@ -98,6 +98,11 @@ pub enum Feature {
     LuaEngine3,
     /// A change cannot lower the version that the catalog's row, and so a checkpoint, holds.
     MonotonicVersionRow,
+    /// A custom command sees only logical state if the script that calls it may write. The script is never charged for
+    /// it as for a built-in command with a similar name.
+    NestedCustomCommands,
+    /// `COMMAND INFO` reports -1 as the last key of a custom command whose keys end with its arguments.
+    OpenKeyRanges,
 }
 
 impl Feature {
@@ -149,7 +154,9 @@ impl Feature {
             | Feature::LoggedCauses
             | Feature::BackupCuts
             | Feature::ClientTables => FOURTH,
-            Feature::MonotonicVersionRow => FIFTH,
+            Feature::MonotonicVersionRow
+            | Feature::NestedCustomCommands
+            | Feature::OpenKeyRanges => FIFTH,
         }
     }
 

@@ -96,7 +96,20 @@ fn subcommands_at_version(
 
 /// The `COMMAND INFO` reply for one command: an array of ten elements.
 fn info_reply(spec: &Spec, version: u16) -> Reply<'static> {
-    let (first, last, step) = match spec.keys {
+    let keys = match spec.keys {
+        // Cluster clients list every position up to the last key.
+        Keys::Range {
+            first,
+            last: i32::MAX,
+            step,
+        } if Feature::OpenKeyRanges.is_in(version) => Keys::Range {
+            first,
+            last: -1,
+            step,
+        },
+        keys => keys,
+    };
+    let (first, last, step) = match keys {
         Keys::Range { first, last, step } => (first, last, step),
         Keys::Counted {
             destination_index, ..
@@ -123,7 +136,7 @@ fn info_reply(spec: &Spec, version: u16) -> Reply<'static> {
         Reply::Int(step as i64),
         simple_string_set(category_names(spec)),
         Reply::Set(tips(spec.name).map(bulk).collect()),
-        Reply::Set(key_specs(spec)),
+        Reply::Set(key_specs(spec, keys)),
         subcommands,
     ])
 }
@@ -148,7 +161,7 @@ fn bit_names(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = 
         .map(|(_, name)| *name)
 }
 
-fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
+fn key_specs(spec: &Spec, keys: Keys) -> Vec<Reply<'static>> {
     let (first_access, rest_access) = Access::for_command(spec);
     let same_access = first_access == rest_access;
     // A key specification of type `unknown`: for keys that follow a keyword at any position, or whose names are derived
@@ -161,7 +174,7 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
             ("find_keys", unknown()),
         ])
     };
-    match spec.keys {
+    match keys {
         Keys::None => vec![],
         _ if spec.name == "sort" || spec.name == "sort_ro" => {
             let key = key_spec(first_access, 1, find_keys_range(0, 1, 0));

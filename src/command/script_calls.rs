@@ -114,6 +114,9 @@ pub(super) struct ScriptCallHandler<'s, 'c> {
     runner: &'s mut dyn RunNested,
     allowed_keys: AllowedKeys<'s>,
     is_read_only: bool,
+    /// Whether these are the calls of a custom command, and the script that has called it may write afterwards. All their
+    /// replies must then be the same on every replica.
+    may_outer_script_write: bool,
     /// Whether the script has read an access clock. Replicas may take different paths from there, so it must have no
     /// further effect.
     has_read_access_clock: bool,
@@ -150,6 +153,8 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             db: context.db as u8,
             should_report_cross_slot: context.is_origin,
             allows_denyoom: allows_full_memory || !context.is_memory_full,
+            may_outer_script_write: context.may_caller_write
+                && context.supports(Feature::NestedCustomCommands),
             context,
             runner,
             allowed_keys,
@@ -290,9 +295,11 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     #[inline]
     fn run_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Reply<'static> {
         let context = &mut *self.context;
-        self.has_read_access_clock |=
-            reads_access_clock(spec, context) && context.local_shard().is_none();
-        context.may_caller_write = !self.is_read_only && !self.has_read_access_clock;
+        self.has_read_access_clock |= reads_access_clock(spec, context)
+            && context.local_shard().is_none()
+            && !self.may_outer_script_write;
+        context.may_caller_write =
+            self.may_outer_script_write || (!self.is_read_only && !self.has_read_access_clock);
         (context.in_script, context.sink.scanned_units) = (true, 0);
         context.reply_bytes_max = self.data_growth.limit();
         let reply = self.runner.run(context, spec, self.db, args);

@@ -4,6 +4,7 @@
 //! Only commands that can be slow yet have a small reply are charged. The estimates depend only on logical sizes, so
 //! they are equal on all replicas. Changing them needs a new version of the Lua engine: see `lua/version.rs`.
 
+use crate::catalog::Feature;
 use crate::data::value::ValueRef;
 use crate::net::resp::{Args, Reply, parse_int};
 
@@ -23,6 +24,14 @@ pub(super) struct ValueSizes<'a, 'c> {
 }
 
 impl ValueSizes<'_, '_> {
+    /// The name that selects the estimates for a call; empty for a custom command, whose name says nothing about its
+    /// arguments. Older cluster versions go by that name too, which works only if the call has an argument.
+    pub fn name_for_estimates(&self, spec: &Spec, args: Args<'_>) -> &'static str {
+        let is_anonymous = spec.is_custom()
+            && (args.len() < 2 || self.context.supports(Feature::NestedCustomCommands));
+        if is_anonymous { "" } else { spec.name }
+    }
+
     fn key_count(&self) -> u64 {
         self.context.dataset.key_count(self.db.into()) as u64
     }
@@ -108,7 +117,7 @@ impl ValueSizes<'_, '_> {
             let bytes = bytes.unwrap_or(0).clamp(0, 1 << 29) as u64;
             bytes.saturating_sub(self.string_len(args.get(1))) / 8
         };
-        match spec.name {
+        match self.name_for_estimates(spec, args) {
             "keys" => self.key_count() * LOOKUP_WORK,
             "scan" => self.scanned_key_count(args) * LOOKUP_WORK,
             "hscan" | "sscan" | "zscan" => {

@@ -81,7 +81,7 @@ impl DataGrowth {
             _ if matches!(spec.group, Group::Json | Group::Bloom) => {
                 PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
             }
-            _ => match destination_index(spec, args) {
+            _ => match destination_index(sizes, spec, args) {
                 Some(arg_index) => {
                     PendingCharge::DeepSizeChange(arg_index, deep_size(sizes, args.get(arg_index)))
                 }
@@ -127,8 +127,8 @@ impl DataGrowth {
 }
 
 /// The argument index of a destination key, whose new value may be much larger than the command's arguments.
-fn destination_index(spec: &Spec, args: Args<'_>) -> Option<usize> {
-    match spec.name {
+fn destination_index(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>) -> Option<usize> {
+    match sizes.name_for_estimates(spec, args) {
         "georadius" | "georadiusbymember" | "sort" => {
             let mut last = 1;
             spec.for_each_key(args, |arg_index| last = arg_index);
