@@ -14,9 +14,9 @@
 //! | any other | the resulting state of each changed key: `SET`, `RESTORE`, `DEL`, `PEXPIREAT`, `PERSIST` |
 //!
 //! The last form is correct for every command, but large for collections. Scripts, transactions and custom commands
-//! propagate their inner commands. Everything sent is valid in Redis 7.0, except field expiry, which needs 7.4. A
-//! `RESTORE` payload is written here in a lossless format; `psync/translate.rs` rewrites it for a replica that cannot
-//! read its type.
+//! propagate their inner commands, and a change of a custom value has the last form. Everything sent is valid in Redis
+//! 7.0, except field expiry, which needs 7.4. A `RESTORE` payload is written here in a lossless format;
+//! `psync/translate.rs` rewrites it for a replica that cannot read its type.
 //!
 //! A replica keeps an expired key until its master deletes it, and replicated commands still see that key. So if a
 //! command finds a key expired, a `DEL` of the key is sent before the command.
@@ -166,9 +166,6 @@ impl Propagation {
         };
         Propagation {
             strategy,
-            has_failed: false,
-            reply_strings: Vec::new(),
-            added_items: Vec::new(),
             delivered_ids: match spec.name {
                 "xreadgroup" => streams::deleted_pending_ids(context, args),
                 _ => IdsByKey::new(),
@@ -183,6 +180,20 @@ impl Propagation {
                 Strategy::ExpiredFields => expired_fields(context, args),
                 _ => Vec::new(),
             },
+            ..Propagation::of_key_states()
+        }
+    }
+
+    /// Propagates the resulting state of each changed key, whatever the command.
+    pub fn of_key_states() -> Propagation {
+        Propagation {
+            strategy: Strategy::KeyState,
+            has_failed: false,
+            reply_strings: Vec::new(),
+            delivered_ids: IdsByKey::new(),
+            trim_effects: TrimEffects::default(),
+            added_items: Vec::new(),
+            expired_fields: Vec::new(),
         }
     }
 

@@ -13,6 +13,7 @@ use super::families::pubsub::Fanout;
 use super::nested::run_nested;
 use super::once::{self, ONCE_ID};
 use super::permission::PermissionDenial;
+use super::propagation::Propagation;
 use super::script_calls::RunNested;
 use super::script_data::reject_oversized_reply;
 use super::script_stop::LongScript;
@@ -51,6 +52,9 @@ pub trait Listener {
 
     /// Called when a script has touched a key outside the slot of its declared keys.
     fn on_cross_slot_access(&mut self) {}
+
+    /// Called when a custom command has read a key directly, rather than through a nested command.
+    fn on_direct_read(&mut self, _key: &[u8]) {}
 
     /// Receives the key changes that a command made, in order. Not called if there are none.
     fn on_changes(
@@ -297,6 +301,9 @@ impl<L: Listener> RunNested for NestedRunner<'_, L> {
     }
 
     fn report_changes(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>) {
+        if context.sink.propagates() {
+            Propagation::of_key_states().append_to_sink(spec, context, args);
+        }
         report_changes(spec, context, args, self.0);
     }
 

@@ -51,7 +51,7 @@ pub(super) trait RunNested {
         args: Args<'_>,
     ) -> Reply<'static>;
 
-    /// Reports to the listener the key changes that the outer command made itself, rather than through nested commands.
+    /// Reports and propagates the key changes that the outer command made itself, rather than through nested commands.
     fn report_changes(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
 
     /// The listener for the script's effects.
@@ -391,6 +391,9 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             context.db = selected;
             result
         });
+        if !writes {
+            self.runner.listener().on_direct_read(key);
+        }
         self.runner.report_changes(self.context, spec, args);
         result.or_else(|panic| resume_unwind(panic))
     }

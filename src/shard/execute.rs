@@ -110,6 +110,9 @@ pub trait Host: Listener {
         self.on_acl_denial(user, denied, spec, args);
     }
 
+    /// As [`Listener::on_direct_read`], with the command's caller.
+    fn on_direct_read_with_caller(&mut self, _caller: &Caller, _key: &[u8]) {}
+
     /// Records statistics for a command that ran.
     fn record_command(
         &mut self,
@@ -225,6 +228,12 @@ impl<H: Host> Listener for CallerListener<'_, H> {
 
     fn on_cross_slot_access(&mut self) {
         self.host.on_cross_slot_access();
+    }
+
+    fn on_direct_read(&mut self, key: &[u8]) {
+        if let Some(caller) = self.caller {
+            self.host.on_direct_read_with_caller(caller, key);
+        }
     }
 
     fn on_changes(

@@ -139,6 +139,10 @@ impl<H: Host> Host for RecordingHost<'_, H> {
             .on_acl_denial_with_caller(caller, user, denied, spec, args);
     }
 
+    fn on_direct_read_with_caller(&mut self, caller: &Caller, key: &[u8]) {
+        self.host.on_direct_read_with_caller(caller, key);
+    }
+
     fn reply(&mut self, _origin: usize, _caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
         write(&mut reply);

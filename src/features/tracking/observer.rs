@@ -82,6 +82,23 @@ impl Tracking {
         }
     }
 
+    /// Records a key that a custom command has read without a nested command. Called only while tracking is active.
+    #[cold]
+    pub fn on_direct_read(
+        &mut self,
+        key: &[u8],
+        caller: &Caller,
+        out: &mut impl Outbox<TrackingMessage>,
+    ) {
+        let Some(reader) = ClientRef::from_caller(caller).filter(|_| caller.is_tracked()) else {
+            return;
+        };
+        match self.core_of_key(key) {
+            owner if owner == self.core => self.track_key(key, reader),
+            owner => out.send(owner, TrackingMessage::KeysRead(reader, vec![key.into()])),
+        }
+    }
+
     /// Invalidates the keys that a command changed. Called only while tracking is active.
     #[cold]
     pub fn on_changes(

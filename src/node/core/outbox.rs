@@ -408,6 +408,15 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         }
     }
 
+    fn on_direct_read_with_caller(&mut self, caller: &Caller, key: &[u8]) {
+        let outbox = &mut *self.outbox;
+        if outbox.tracking.is_active() {
+            outbox
+                .tracking
+                .on_direct_read(key, caller, &mut outbox.mailbox);
+        }
+    }
+
     fn on_acl_denial_with_caller(
         &mut self,
         caller: Option<&Caller>,
