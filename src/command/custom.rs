@@ -19,15 +19,17 @@ use crate::catalog::version;
 use crate::command::lua::Server;
 use crate::data::acl::COMMAND_IDS_MAX;
 use crate::data::value::{Custom, CustomType};
-use crate::net::resp::{Args, Error, Protocol, Reply};
+use crate::net::resp::{Args, Error, Protocol, Reply, Span};
 
 use super::context::{Context, Rng};
+use super::cross_group::carries_part;
 use super::families::keys::{RESTORE_IDS, write_restore_mutation};
-use super::mutation;
+use super::mutation::{self, MutationHeader};
 use super::once::ONCE_ID;
 use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::{self, FAMILIES, SCRIPT_CALL_IDS};
+use super::transaction::{EXEC_ID, transaction_args};
 
 /// Ids of the placeholders that carry a custom write and a custom read in the log.
 const WRITE_PLACEHOLDER_ID: u16 = 760;
@@ -230,10 +232,35 @@ pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec,
     }
 }
 
-/// The name of the custom command encoded at the start of `bytes`, if this process has not registered it.
-pub fn unregistered_name(spec: &Spec, bytes: &[u8]) -> Option<String> {
-    let name = mutation::first_argument(bytes)
-        .filter(|_| matches!(spec.id, WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID))?;
+/// The name of a custom command that this process has not registered, if the command at the start of `bytes` cannot be
+/// applied without it. `spans` is scratch space.
+#[inline]
+pub fn unregistered_name(
+    spec: &Spec,
+    header: MutationHeader,
+    bytes: &[u8],
+    spans: &mut Vec<Span>,
+) -> Option<String> {
+    match spec.id {
+        WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID => name_if_unregistered(bytes),
+        id if matches!(id, EXEC_ID | ONCE_ID) || carries_part(id) => {
+            let transaction = transaction_args(spec, mutation::parse_args(bytes, header, spans)?)?;
+            // A read changes nothing, unless a receipt stores its reply.
+            let is_needed = |queued: &&[u8]| {
+                mutation::parse_header(queued).is_some_and(|queued| {
+                    queued.id == WRITE_PLACEHOLDER_ID
+                        || (queued.id, id) == (READ_PLACEHOLDER_ID, ONCE_ID)
+                })
+            };
+            let mut needed = transaction.iter_from(2).filter(is_needed);
+            needed.find_map(name_if_unregistered)
+        }
+        _ => None,
+    }
+}
+
+fn name_if_unregistered(placeholder: &[u8]) -> Option<String> {
+    let name = mutation::first_argument(placeholder)?;
     by_name(name)
         .is_none()
         .then(|| String::from_utf8_lossy(name).into_owned())
@@ -257,6 +284,11 @@ pub(super) fn run(
     inner: &mut dyn RunNested,
 ) -> Option<Outcome<'static>> {
     let (spec, args) = resolve_placeholder(spec, args);
+    if is_placeholder(spec.id) {
+        return Some(Err(Error::from_static(
+            "ERR this node has not registered the custom command",
+        )));
+    }
     let custom = COMMANDS.get(usize::from(spec.id.checked_sub(FIRST_ID)?))?;
     let mut keys = Vec::new();
     spec.for_each_key(args, |index| keys.push(args.get(index)));

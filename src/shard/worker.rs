@@ -518,8 +518,8 @@ impl Shard {
                     .to_string(),
             );
         }
-        if let Some((_, spec)) = found
-            && let Some(name) = custom::unregistered_name(spec, bytes)
+        if let Some((header, spec)) = found
+            && let Some(name) = custom::unregistered_name(spec, header, bytes, &mut self.spans)
         {
             self.fatal_error = Some(format!(
                 "the log contains the custom command '{name}', which this application has not registered: \
