@@ -360,11 +360,29 @@ impl Database {
         self.tombstones.slot_version(slot_of(key))
     }
 
-    /// Inserts an entry with its existing version, when it comes from another shard or a checkpoint. The key must be
+    /// Inserts an entry with its existing version, when it comes from another shard or Raft group. The key must be
     /// absent.
     pub(super) fn put_entry(&mut self, entry: Entry) {
         let hash = self.table.hash(entry.view().key());
         self.insert(hash, entry);
+    }
+
+    /// Inserts an entry of a checkpoint. Returns false if the key was already loaded; the later write is then kept.
+    ///
+    /// Releases up to 0.3.0 could write a key twice, after a custom command had created it on a second shard.
+    pub(super) fn load_entry(&mut self, entry: Entry) -> bool {
+        let new = entry.view();
+        let hash = self.table.hash(new.key());
+        let loaded_version = self.table.get(hash, new.key()).map(|old| old.version());
+        match loaded_version {
+            None => self.insert(hash, entry),
+            Some(version) if version < new.version() => {
+                self.unlink(new.key());
+                self.insert(hash, entry);
+            }
+            Some(_) => {}
+        }
+        loaded_version.is_none()
     }
 
     /// Removes every key, which counts as a deletion in every slot. O(1).

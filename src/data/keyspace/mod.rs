@@ -75,6 +75,8 @@ pub struct Keyspace {
     pub unconfirmed_pops: UnconfirmedPops,
     /// While a checkpoint is loaded: the large value whose parts are arriving.
     loading_value: Option<Box<LoadingValue>>,
+    /// While a checkpoint is loaded: the entries whose key it has had before.
+    duplicate_key_count: u64,
     /// Boxed, because a script swaps keyspaces for each call.
     open_loans: Option<Box<OpenLoans>>,
 }
@@ -87,6 +89,7 @@ impl Keyspace {
             databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
             unconfirmed_pops: UnconfirmedPops::new(),
             loading_value: None,
+            duplicate_key_count: 0,
             open_loans: None,
         }
     }
@@ -97,6 +100,7 @@ impl Keyspace {
             databases: Vec::new(),
             unconfirmed_pops: UnconfirmedPops::new(),
             loading_value: None,
+            duplicate_key_count: 0,
             open_loans: None,
         }
     }
@@ -137,15 +141,26 @@ impl Keyspace {
             databases: std::mem::replace(&mut self.databases, empty),
             unconfirmed_pops: std::mem::take(&mut self.unconfirmed_pops),
             loading_value: self.loading_value.take(),
+            duplicate_key_count: std::mem::take(&mut self.duplicate_key_count),
             open_loans: self.open_loans.take(),
         }
     }
 
     /// Records that the keyspace was loaded from a checkpoint at `version`, so that the next checkpoint can be
-    /// incremental.
+    /// incremental. It is not if this one had a key twice, since it would inherit both entries.
     pub fn mark_loaded(&mut self, version: u64) {
+        let duplicates = std::mem::take(&mut self.duplicate_key_count);
+        if duplicates > 0 {
+            tracing::warn!(
+                "the checkpoint has {duplicates} keys twice, from a custom command without `keys` in an earlier \
+                 release: keeping the later write of each"
+            );
+        }
         for database in &mut self.databases {
-            database.dirty_keys = DirtyKeys::tracking_since(version);
+            database.dirty_keys = match duplicates {
+                0 => DirtyKeys::tracking_since(version),
+                _ => DirtyKeys::default(),
+            };
             database.access_tracker.mark_loaded();
         }
     }

@@ -124,8 +124,8 @@ impl Keyspace {
         self.databases.iter_mut().for_each(Database::end_snapshot);
     }
 
-    /// Loads a snapshot chunk, none of whose keys may already exist in this keyspace. Returns the serialized catalog
-    /// (the replicated state other than keys) if the chunk has one.
+    /// Loads a snapshot chunk. Of two entries with one key, the one with the higher version is kept. Returns the
+    /// serialized catalog (the replicated state other than keys) if the chunk has one.
     ///
     /// # Errors
     /// The chunk is malformed. Some earlier records may have been loaded.
@@ -208,7 +208,7 @@ impl Keyspace {
         let value = value.filter(|value| (value.id, value.part_count) == (id, part_count));
         let value = value.ok_or(PART_OUT_OF_ORDER)?;
         let entry = Entry::new(&value.key, value.builder.finish()?, value.meta);
-        self.databases[value.db].put_entry(entry);
+        self.load_entry(value.db, entry);
         Ok(())
     }
 
@@ -226,8 +226,12 @@ impl Keyspace {
 
     fn put_entries(&mut self, entries: &mut Vec<(usize, Entry)>) {
         for (db, entry) in entries.drain(..) {
-            self.databases[db].put_entry(entry);
+            self.load_entry(db, entry);
         }
+    }
+
+    fn load_entry(&mut self, db: usize, entry: Entry) {
+        self.duplicate_key_count += u64::from(!self.databases[db].load_entry(entry));
     }
 }
 

@@ -516,3 +516,27 @@ fn the_digest_covers_database_key_value_and_expiry() {
     assert_eq!(Keyspace::new(1).digest().to_string(), "0".repeat(40));
     assert_eq!(both.to_string().len(), 40);
 }
+
+#[test]
+fn a_key_that_a_checkpoint_has_twice_is_loaded_once_with_its_later_write() {
+    use crate::data::value::chunk;
+
+    for versions in [[3, 5], [5, 3]] {
+        let mut bytes = Vec::new();
+        chunk::start_chunk(&mut bytes);
+        for version in versions {
+            let value = Value::String(Text::from_bytes(version.to_string().as_bytes()));
+            let expires_at_ms = if version == 3 { u64::MAX >> 20 } else { 0 };
+            chunk::put_entry(&mut bytes, 0, b"key", expires_at_ms, version, value.view());
+        }
+        let mut keyspace = Keyspace::new(1);
+        keyspace.install_chunk(&bytes).unwrap();
+        keyspace.mark_loaded(5);
+        let database = keyspace.db(0);
+        assert_eq!((database.len(), database.volatile_keys()), (1, 0));
+        let entry = database.peek(b"key", 0).unwrap();
+        assert_eq!(*entry.string().unwrap().as_bytes(), *b"5");
+        let incremental_databases = keyspace.start_snapshot(Some(5), 6);
+        assert_eq!(incremental_databases, 0);
+    }
+}
