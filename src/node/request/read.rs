@@ -97,7 +97,7 @@ impl Engine {
     #[inline]
     fn read_local(&mut self, client: &mut Client, request: Request<'_>, path: CallerPath) -> Flow {
         let Request { id, spec, args } = request;
-        let now_ms = self.leader_now_ms();
+        let (now_ms, notifies_misses) = (self.leader_now_ms(), self.notifies_misses());
         let Some(local) = &mut self.shard else {
             return Flow::Continue;
         };
@@ -111,11 +111,6 @@ impl Engine {
         let timing = self
             .metrics
             .start_timing(self.outbox.costs.is_known_to_be_fast(spec, args));
-        let notifies_misses = self
-            .outbox
-            .pubsub
-            .required_key_events()
-            .contains(Event::Missed);
         let absent = notifies_misses.then(|| KeyMisses::collect(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let has_failed = outcome.is_err();
@@ -346,8 +341,14 @@ impl Engine {
         }
     }
 
-    /// Whether a script's `redis.call`s need the shard's hooks for tracking, ACL checks, `MONITOR` or subscriber
-    /// counts.
+    #[inline]
+    fn notifies_misses(&self) -> bool {
+        let events = self.outbox.pubsub.required_key_events();
+        events.contains(Event::Missed)
+    }
+
+    /// Whether a script's `redis.call`s need the shard's hooks for tracking, ACL checks, `MONITOR`, `keymiss` events
+    /// or subscriber counts.
     #[inline]
     fn needs_script_call_hooks(&self, client: &Client, spec: &Spec) -> bool {
         let session = &client.session;
@@ -355,6 +356,7 @@ impl Engine {
             && (session.tracking.tracks_reads()
                 || !session.login.is_unrestricted()
                 || self.outbox.observes_script_calls()
+                || self.notifies_misses()
                 || client.has_subscriber_counts())
     }
 }
