@@ -93,6 +93,8 @@ static REGISTRATIONS: Mutex<Option<Vec<(Spec, CustomHandler)>>> = Mutex::new(Som
 static COMMANDS: LazyLock<Vec<CustomCommand>> = LazyLock::new(|| {
     let mut registered = REGISTRATIONS.lock();
     let mut all = registered.take().unwrap_or_default();
+    #[cfg(test)]
+    all.extend(super::golden::custom_commands::definitions());
     all.sort_by_key(|(spec, _)| spec.name);
     let numbered = (FIRST_ID..).zip(all);
     let custom = numbered.map(|(id, (spec, callback))| CustomCommand {
@@ -458,3 +460,7 @@ pub fn spec(
         ..Spec::for_single_key(Group::Scripting, 0, name, arity, flags)
     }
 }
+
+#[cfg(test)]
+#[path = "custom_tests.rs"]
+mod tests;

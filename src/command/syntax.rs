@@ -300,6 +300,7 @@ mod tests {
         let all = all.filter(|spec| spec.subcommands.is_empty() && spec.name != "client|kill");
         // The search centre of `GEOSEARCH` is optional only with a polygon, which takes more arguments.
         let all = all.filter(|spec| !spec.name.starts_with("geosearch"));
+        let all = all.filter(|spec| !spec.is_custom());
         // As in Redis, `HOTKEYS START` reports its missing `METRICS` itself.
         for spec in all.filter(|spec| spec.name != "hotkeys|start") {
             let taken = parse_syntax(spec.name);

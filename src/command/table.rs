@@ -282,7 +282,8 @@ mod tests {
             // Redis does not flag scripts or `REPLICAOF` as writes.
             let is_exempt = is_scripting || replicaof::is_replicaof_command(spec);
             assert!(has_write_flag == writes || is_exempt, "{name}");
-            let runs_a_script = is_scripting && !matches!(spec.keys, Keys::None);
+            let runs_a_script =
+                spec.is_custom() || is_scripting && !matches!(spec.keys, Keys::None);
             assert_eq!(
                 runs_a_script && spec.id < 760,
                 SCRIPT_CALL_IDS.contains(&spec.id),

@@ -18,6 +18,7 @@
 
 mod changes;
 mod collections;
+pub(crate) mod custom_commands;
 pub(crate) mod differences;
 pub(crate) mod fuzz;
 pub(crate) mod grammar;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::catalog::CatalogChange;
+use crate::command::golden::custom_commands::CALL_SEPARATOR;
 use crate::command::mutation::{self, NO_SINGLE_SLOT, Trailer};
 use crate::command::session::WatchedKey;
 use crate::command::{
-    CATALOG_CHANGE_ID, EXEC_ID, EXPIRE_ID, Flags, Group, KEY_VERSION_ID, Keys, Rng, Route, Spec,
-    by_id, decode_queued_command, encode_renames, encode_watched_keys, may_run_scripts, pops,
-    resolve,
+    CATALOG_CHANGE_ID, EXEC_ID, EXPIRE_ID, Flags, Group, KEY_VERSION_ID, Rng, Route, Spec, custom,
+    decode_queued_command, encode_renames, encode_watched_keys, may_run_scripts, pops, resolve,
 };
-use crate::net::resp::{OwnedArgs, Protocol};
+use crate::net::resp::{Args, OwnedArgs, Protocol};
 use crate::shard::tests::generator::{reply_check_for, slot_for_log_header};
 use crate::shard::tests::{NOW_MS, Replies, ReplyCheck, TestHost};
 use crate::shard::{
@@ -112,17 +112,20 @@ impl RandomLog {
     /// An encoded command, or a script that calls one.
     fn random_command(&mut self, db: u8) -> Vec<u8> {
         let (spec, now_ms) = (requests::command(&mut self.rng), self.now_ms());
-        if !self.may_flush && matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
+        let words = requests::request(&mut self.rng, spec, now_ms);
+        let is_flush = |word: &Vec<u8>| matches!(&word[..], b"flushall" | b"flushdb" | b"swapdb");
+        if !self.may_flush && words.iter().any(is_flush) {
             return self.random_command(db);
         }
-        let words = requests::request(&mut self.rng, spec, now_ms);
-        let script_one_in = if NODE_LOCAL_COMMANDS.contains(&spec.name) {
+        let script_one_in = if NODE_LOCAL_COMMANDS.contains(&spec.name) || spec.is_custom() {
             2
         } else {
             5
         };
         if self.rng.below(script_one_in) > 0 {
-            return encode(db, &words);
+            // Releases up to 0.3.0 logged slot 0 for a custom command without keys.
+            let is_old = spec.is_custom() && !spec.has_keys() && self.rng.below(2) == 0;
+            return encode_with_slot(db, &words, is_old.then_some(0));
         }
         let mut keys = vec![format!("{}fold", TAGS[self.rng.below(TAGS.len())]).into_bytes()];
         spec.for_each_key(OwnedArgs::new(&words).args(), |at| {
@@ -170,7 +173,7 @@ impl RandomLog {
     fn push(&mut self, mut command: Vec<u8>) {
         self.command_count += 1;
         let number = self.command_count;
-        let spec = by_id(mutation::parse_header(&command).unwrap().id).unwrap();
+        let spec = decode_queued_command(&command, &mut Vec::new()).unwrap().0;
         if may_run_scripts(spec.id) {
             let renames = encode_renames(RENAMES[self.rng.below(8).saturating_sub(5)]);
             mutation::add_trailer(&mut command, 0, Trailer::Renames, &renames);
@@ -256,17 +259,38 @@ fn shows_layout(command: &[u8]) -> bool {
     let (spec, _, args) = decode_queued_command(command, &mut spans).unwrap();
     NODE_LOCAL_COMMANDS.contains(&spec.name)
         || spec.id == EXEC_ID && args.iter_from(2).any(shows_layout)
+        || spec.is_custom() && calls_node_local_command(spec, args)
         // The script's `DEL` may be a renamed `KEYS`.
         || spec.name.ends_with("_ro") && spec.group == Group::Scripting
 }
 
+/// Whether a custom command calls a command whose reply depends on the node. A write sees only its access clocks.
+fn calls_node_local_command(spec: &Spec, args: Args<'_>) -> bool {
+    let words = Vec::from_iter(args.iter_from(1));
+    let mut calls = words.split(|word| *word == CALL_SEPARATOR).skip(1);
+    calls.any(|call| {
+        resolve(OwnedArgs::new(call).args()).is_ok_and(|called| match spec.writes() {
+            true => matches!(called.name, "object|freq" | "object|idletime"),
+            false => {
+                NODE_LOCAL_COMMANDS.contains(&called.name)
+                    || reply_check_for(called) != ReplyCheck::SameBytes
+            }
+        })
+    })
+}
+
 pub fn encode(db: u8, words: &Words) -> Vec<u8> {
+    encode_with_slot(db, words, None)
+}
+
+/// Encodes a command with `slot` in its header, or else with the one that a node stores.
+fn encode_with_slot(db: u8, words: &Words, slot: Option<u16>) -> Vec<u8> {
     let (args, mut bytes) = (OwnedArgs::new(words), Vec::new());
     let spec = resolve(args.args()).unwrap();
-    let slot = match spec.group == Group::Scripting && !matches!(spec.keys, Keys::None) {
-        true => NO_SINGLE_SLOT,
-        false => slot_for_log_header(spec, args.args()),
-    };
-    mutation::write(&mut bytes, spec.id, slot, db, args.args());
+    let slot = slot.unwrap_or_else(|| slot_for_log_header(spec, args.args()));
+    match spec.is_custom() {
+        true => custom::encode_command(&mut bytes, spec.id, slot, db, args.args()),
+        false => mutation::write(&mut bytes, spec.id, slot, db, args.args()),
+    }
     bytes
 }

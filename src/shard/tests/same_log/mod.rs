@@ -232,7 +232,10 @@ fn one_log_gives_one_state_in_a_long_run() {
 #[test]
 fn every_drawn_command_succeeds_in_some_log() {
     let mut missing = BTreeSet::from_iter(requests::COMMANDS.iter().map(|spec| spec.name));
-    for seed in 0..40 {
+    for seed in 0..200 {
+        if missing.is_empty() {
+            break;
+        }
         let mut log = RandomLog::new(seed, version::NEWEST);
         (0..CHECKPOINTS * ENTRIES_PER_CHECKPOINT).for_each(|_| log.add_entry());
         missing = &missing - &log.successful_commands();
@@ -268,4 +271,11 @@ fn recording_a_repeated_key_as_removed_is_detected() {
 #[should_panic(expected = " differ")]
 fn the_divergence_of_cluster_version_3_is_detected() {
     (0..15).for_each(|seed| run_log(RandomLog::new(seed, version::THIRD), seed, 3, None));
+}
+
+/// Scripts of that version see the node's layout through a custom read.
+#[test]
+#[should_panic(expected = " differ")]
+fn the_divergence_of_cluster_version_4_is_detected() {
+    (0..40).for_each(|seed| run_log(RandomLog::new(seed, version::FOURTH), seed, 3, None));
 }

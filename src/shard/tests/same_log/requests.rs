@@ -3,10 +3,13 @@
 use std::sync::LazyLock;
 
 use crate::command::golden::Fixture;
+use crate::command::golden::custom_commands::{CALL_SEPARATOR, VALUE_KEY_SUFFIX};
 use crate::command::golden::grammar::with_line_args;
 use crate::command::{
-    Group, Rng, Route, Sha, Spec, is_replicaof_command, public_commands, random_request,
+    Group, Rng, Route, Sha, Spec, is_keyspace_wide, is_replicaof_command, public_commands,
+    random_request,
 };
+use crate::net::resp::OwnedArgs;
 
 pub type Words = Vec<Vec<u8>>;
 
@@ -46,8 +49,8 @@ const SCRIPTS: [&str; 4] = [
 const LIBRARY: &str = "#!lua name=library\nredis.register_function{function_name = 'read', flags = {'no-writes'}, \
     callback = function(keys) return redis.call('EXISTS', unpack(keys)) end}";
 
-/// The commands that run on shards. `REPLICAOF` would make the rest of a log read-only, and `PFSELFTEST` only
-/// takes time.
+/// The commands that run on shards, with the tests' custom commands. `REPLICAOF` would make the rest of a log read-only,
+/// and `PFSELFTEST` only takes time.
 pub static COMMANDS: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
     let all = public_commands().flat_map(|spec| match spec.subcommands {
         [] => std::slice::from_ref(spec),
@@ -113,6 +116,9 @@ pub fn setup() -> Vec<Words> {
 }
 
 pub fn request(rng: &mut Rng, spec: &Spec, now_ms: u64) -> Words {
+    if spec.is_custom() {
+        return custom_request(rng, spec, now_ms);
+    }
     loop {
         let words = random_request(spec, rng, &mut |rng, name, kind| match (name, kind) {
             (_, "key") => key(rng, spec.group),
@@ -134,6 +140,45 @@ pub fn request(rng: &mut Rng, spec: &Spec, now_ms: u64) -> Words {
             return words;
         }
     }
+}
+
+/// A request for a custom command. It may omit keys, and call commands on keys that it does not declare.
+fn custom_request(rng: &mut Rng, spec: &Spec, now_ms: u64) -> Words {
+    loop {
+        let (mut keys, mut calls) = (Words::new(), Words::new());
+        for _ in 0..pick(rng, &[0, 1, 1, 1, 2]) {
+            let call = nested_call(rng, &mut keys, now_ms);
+            calls.push(CALL_SEPARATOR.into());
+            calls.extend(call);
+        }
+        for _ in 0..rng.below(3) {
+            let key = [pick(rng, &TAGS).as_bytes(), VALUE_KEY_SUFFIX].concat();
+            keys.insert(rng.below(keys.len() + 1), key);
+        }
+        let words = [vec![spec.name.into()], keys, calls].concat();
+        if spec.arity_matches(words.len()) {
+            return words;
+        }
+    }
+}
+
+/// A command for a custom command to call, often one that has no key or shows a node's layout. Adds its keys to `keys`.
+fn nested_call(rng: &mut Rng, keys: &mut Words, now_ms: u64) -> Words {
+    let spec = match rng.below(10) {
+        0 => return ["SELECT", "1"].map(Vec::from).into(),
+        1..=3 => {
+            let is_wanted =
+                |spec: &&Spec| is_keyspace_wide(spec) || NODE_LOCAL_COMMANDS.contains(&spec.name);
+            let wanted = Vec::from_iter(COMMANDS.iter().copied().filter(is_wanted));
+            pick(rng, &wanted)
+        }
+        _ => command(rng),
+    };
+    let call = request(rng, spec, now_ms);
+    spec.for_each_key(OwnedArgs::new(&call).args(), |at| {
+        keys.push(call[at].clone())
+    });
+    call
 }
 
 fn values(spec: &Spec, name: &str, kind: &str) -> &'static [&'static str] {
