@@ -94,6 +94,7 @@ pub fn register_custom_commands() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         register_notes();
+        super::custom_commands::register();
         Drifting::register().unwrap();
         let drift = quorate::Command::write("drift", |replica, args| {
             replica.change(args[1], |value: &mut Drifting| Reply::Int(value.0 as i64))
