@@ -145,11 +145,12 @@ fn choose_owner(inventory: &Inventory, arguments: &Arguments) -> Result<Owner, S
     }
     let question = match arguments.value(CLUSTER_OPTION).map(str::parse::<Owner>) {
         Some(Err(reason)) => return Err(format!("{CLUSTER_OPTION}: {reason}")),
-        Some(Ok(owner)) if owners.keys().any(|maker| owner.owns(*maker)) => return Ok(owner),
+        Some(Ok(owner)) if owners.contains_key(&owner) => return Ok(owner),
         Some(Ok(owner)) => format!("it has no backup of cluster {owner}"),
-        None => match inventory.sole_owner() {
-            Some(owner) => return Ok(owner),
-            None => "it has backups of several clusters, as after a restore or the loss of a data directory; choose one".into(),
+        None => match (inventory.sole_owner(), inventory.unidentified_predecessor()) {
+            (Some(owner), None) => return Ok(owner),
+            (Some(_), Some(reason)) => format!("{reason}; make it readable, or name the cluster"),
+            (None, _) => "it has backups of several clusters, as after a restore or the loss of a data directory; choose one".into(),
         },
     };
     let mut owners = Vec::from_iter(owners);

@@ -16,6 +16,7 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::base::error::Fatal;
+use crate::catalog::directory::VERSION_FILE;
 use crate::raft::{Group, Member};
 use crate::rt;
 use crate::storage::backup_store::LABELLING_CLUSTER_BIT;
@@ -88,17 +89,19 @@ impl ClusterId {
             return Ok(());
         };
         let created = created.as_nanos().to_le_bytes().to_vec();
-        match self.meta.get(DIRECTORY_CREATED_KEY) {
+        let is_copy = match self.meta.get(DIRECTORY_CREATED_KEY) {
             Some(stored) if stored == created => return Ok(()),
-            Some(_) if standalone.has_always_been_alone() => {
-                let (original, id) = (self.get(), generate());
-                self.adopt(id).await?;
-                tracing::warn!(
-                    "the data directory is a copy: it becomes cluster {id:x}, and leaves the backups and the archive of \
+            Some(_) => true,
+            // An earlier release has recorded nothing, but each of its starts has replaced this file.
+            None => was_modified_before_creation(&directory.join(VERSION_FILE)),
+        };
+        if is_copy && standalone.has_always_been_alone() {
+            let (original, id) = (self.get(), generate());
+            self.adopt(id).await?;
+            tracing::warn!(
+                "the data directory is a copy: it becomes cluster {id:x}, and leaves the backups and the archive of \
                      cluster {original:x} alone"
-                );
-            }
-            _ => {}
+            );
         }
         let stored = self.meta.put(DIRECTORY_CREATED_KEY, created).await;
         stored.map_err(|error| Fatal::Setup(format!("cannot write the meta store: {error}")))
@@ -163,6 +166,14 @@ impl ClusterId {
             .await;
         stored.map_err(|error| Fatal::Setup(format!("cannot persist the cluster id: {error}")))
     }
+}
+
+/// True of a file that was copied with its modification time.
+fn was_modified_before_creation(path: &Path) -> bool {
+    let times = path
+        .metadata()
+        .and_then(|found| Ok((found.modified()?, found.created()?)));
+    times.is_ok_and(|(modified, created)| modified < created)
 }
 
 /// The id of a new cluster.

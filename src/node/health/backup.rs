@@ -15,8 +15,8 @@ pub struct StoredFile {
     pub time_s: u64,
     pub age_s: Option<u64>,
     pub bytes: Option<u64>,
-    /// The id of its instant, or 0.
-    cut: u64,
+    /// The id of its instant, or 0. `None` from an earlier release, whose file may match any other.
+    cut: Option<u64>,
     /// The other groups' files are in the same location.
     is_complete: bool,
 }
@@ -43,7 +43,7 @@ impl StoredFile {
             time_s,
             age_s: now_s.map(|now_s| now_s.saturating_sub(time_s)),
             bytes: node.number("backup_last_bytes"),
-            cut: node.number("backup_last_cut").unwrap_or(0),
+            cut: node.number("backup_last_cut"),
             is_complete: node.is_set("backup_last_complete"),
         })
     }
@@ -103,7 +103,9 @@ pub(super) fn match_groups(groups: &mut [GroupStatus]) -> Vec<Problem> {
     );
     for backup in &mut backups {
         let is_usable = |file: &&StoredFile| {
-            file.is_complete || cuts.iter().all(|cuts| cuts.contains(&file.cut))
+            let may_match =
+                |cut: &Option<u64>| cut.zip(file.cut).is_none_or(|(one, other)| one == other);
+            file.is_complete || cuts.iter().all(|cuts| cuts.iter().any(may_match))
         };
         backup.last = backup.files.iter().rfind(is_usable).copied();
     }

@@ -30,6 +30,11 @@ pub(super) fn assess(backups: &Backups, slots: &SlotSet, now_s: u64) -> StoredBa
             owners.join(" and ")
         ));
     }
+    if let Some(reason) = &backups.unidentified_predecessor {
+        stored
+            .objection
+            .get_or_insert(format!("restore needs --cluster, because {reason}"));
+    }
     stored
 }
 
@@ -40,13 +45,14 @@ fn damage(plan: &RestorePlan<'_>) -> Option<String> {
     })
 }
 
+/// Even a file that is known to be superseded counts, since a restore may run by another clock than this node's.
 fn doubt(plan: &RestorePlan<'_>) -> Option<String> {
     let (file, _) = plan
         .skipped
         .iter()
-        .find(|(_, why)| *why == Skip::Unordered)?;
+        .find(|(_, why)| *why != Skip::LacksGroup)?;
     Some(format!(
-        "{} is dated in the future, and may be the newest",
+        "{} is dated in the future, so restore may not take the newest backup: check the clocks",
         file.path.display()
     ))
 }

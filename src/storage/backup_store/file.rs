@@ -46,9 +46,7 @@ impl LocalFile {
             FileAccess::Default => fs::create_dir_all(folder).and(Ok(0o666))?,
             FileAccess::OwnerOnly => disk::create_private_folder(folder).and(Ok(0o600))?,
         };
-        // A writer holds a lock on its partial file, so an unlocked one is left over from a failed attempt.
-        let is_locked = |file: &File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        if File::open(partial_path(path)).is_ok_and(|file| is_locked(&file)) {
+        if is_being_written(&partial_path(path)) {
             return Err(io::Error::other(FILE_LOCKED_ERROR));
         }
         // Remove a leftover file, which would otherwise keep its old permissions. If that fails, creation fails below.
@@ -75,6 +73,15 @@ impl LocalFile {
         );
         opened.is_ok_and(|opened| named.is_ok_and(|named| opened.ino() == named.ino()))
     }
+}
+
+fn is_locked(file: &File) -> bool {
+    matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+/// A writer holds a lock on its partial file, so an unlocked one is left over from a failed attempt.
+pub fn is_being_written(partial_path: &Path) -> bool {
+    File::open(partial_path).is_ok_and(|file| is_locked(&file))
 }
 
 fn parent_dir(path: &Path) -> &Path {

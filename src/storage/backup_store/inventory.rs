@@ -2,8 +2,10 @@
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use crate::base::limits::{BACKUP_CLOCK_SKEW_S_MAX, BACKUP_LABEL_READERS_MAX};
 use crate::base::slot_set::SlotSet;
@@ -77,7 +79,7 @@ impl BackupFile {
     }
 }
 
-/// The labels of an earlier listing, each with its file's size. A backup never changes once it has its name.
+/// The labels of an earlier listing, each with its file's size.
 #[derive(Default)]
 pub struct LabelCache(BTreeMap<PathBuf, (u64, Label)>);
 
@@ -97,6 +99,8 @@ pub struct Backups {
     pub(super) unfinished: Vec<ListedFile>,
     /// The other clusters that have backups there.
     pub other_owners: BTreeSet<Owner>,
+    /// See [`Inventory::unidentified_predecessor`].
+    pub unidentified_predecessor: Option<String>,
 }
 
 impl Inventory {
@@ -121,6 +125,14 @@ impl Inventory {
         files.sort_by(|one, other| one.date_key().cmp(&other.date_key()));
         let entry = |file: &BackupFile| Some((file.path.clone(), (file.bytes, file.label()?)));
         cache.0 = files.iter().filter_map(entry).collect();
+        if matches!(root, Location::Folder(_)) {
+            // Unlike an object, a file can be damaged in place, so each group's newest is read again.
+            let newest =
+                BTreeMap::from_iter(files.iter().map(|file| (file.path.parent(), &file.path)));
+            newest
+                .into_values()
+                .for_each(|path| _ = cache.0.remove(path));
+        }
         Ok(Inventory {
             root: root.clone(),
             files,
@@ -133,7 +145,22 @@ impl Inventory {
         &self.files
     }
 
-    /// The owner of all backups; `None` if they are from several clusters.
+    /// Describes a file that cannot be read, and is older than all that can. It may be from a cluster whose data is lost.
+    pub fn unidentified_predecessor(&self) -> Option<String> {
+        let first_known = self.files.iter().position(|file| file.label().is_some())?;
+        self.files[..first_known]
+            .iter()
+            .rev()
+            .find_map(|file| match &file.content {
+                Content::Inaccessible(reason) => Some(format!(
+                    "{} may be another cluster's, and cannot be read: {reason}",
+                    file.path.display()
+                )),
+                Content::Labelled(_) | Content::Damaged(_) => None,
+            })
+    }
+
+    /// The owner of all backups that can be read; `None` if they are from several clusters.
     pub fn sole_owner(&self) -> Option<Owner> {
         let mut owners = self.files.iter().filter_map(BackupFile::owner);
         let named = owners.clone().max().unwrap_or(Owner::Unnamed);
@@ -141,12 +168,14 @@ impl Inventory {
     }
 
     pub fn of_owner(self, owner: Owner) -> Backups {
+        let unidentified_predecessor = self.unidentified_predecessor();
         let is_own = |file: &BackupFile| file.owner().is_none_or(|maker| owner.owns(maker));
         let (files, others): (Vec<_>, Vec<_>) = self.files.into_iter().partition(is_own);
         Backups {
             root: self.root,
             files,
             unfinished: self.unfinished,
+            unidentified_predecessor,
             other_owners: others.iter().filter_map(BackupFile::owner).collect(),
         }
     }
@@ -162,10 +191,24 @@ fn with_content(root: &Location, file: &ListedFile, content: Content) -> BackupF
     }
 }
 
+/// Whether a local file lacks the end of an RDB file: the opcode 0xFF, and a checksum of 8 bytes.
+fn is_truncated(location: &Location, file: &ListedFile) -> bool {
+    let read_opcode = |folder: &Path| {
+        let (opened, mut opcode) = (File::open(folder.join(&file.name))?, [0]);
+        let offset = opened.metadata()?.len().saturating_sub(9);
+        opened.read_exact_at(&mut opcode, offset).map(|()| opcode)
+    };
+    matches!(location, Location::Folder(folder) if read_opcode(folder).is_ok_and(|opcode| opcode != [0xFF]))
+}
+
 /// `None` if the file has been removed since it was listed.
 fn read_label(root: &Location, file: &ListedFile) -> Option<BackupFile> {
-    let opened = root.for_group(&file.slots).open(&file.name).transpose()?;
+    let location = root.for_group(&file.slots);
+    let opened = location.open(&file.name).transpose()?;
     let content = match opened.map(Label::read) {
+        Ok(Ok(Label {
+            origin: Some(_), ..
+        })) if is_truncated(&location, file) => Content::Damaged("it is truncated".into()),
         Ok(Ok(label)) => Content::Labelled(label),
         Err(reason) => Content::Inaccessible(reason),
         Ok(Err(RdbError::Io(error))) => Content::Inaccessible(error.to_string()),

@@ -75,7 +75,7 @@ impl Owner {
 
     /// Whether a backup by `maker` counts as one of this cluster's. A cluster that an earlier release has created keeps
     /// the backups from before its upgrade.
-    pub fn owns(self, maker: Owner) -> bool {
+    pub(super) fn owns(self, maker: Owner) -> bool {
         match (self, maker) {
             (Owner::Cluster(id), Owner::Unnamed) => id & LABELLING_CLUSTER_BIT == 0,
             _ => self == maker,

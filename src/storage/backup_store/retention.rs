@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::base::clock;
 use crate::base::slot_set::SlotSet;
 
-use super::file::PARTIAL_SUFFIX;
+use super::file::{PARTIAL_SUFFIX, is_being_written};
 use super::inventory::{BackupFile, Backups, Content};
 use super::{Location, backup_file_name};
 
@@ -112,7 +112,10 @@ impl Backups {
                 && name.trim_end_matches(PARTIAL_SUFFIX) <= created
                 && Some(&name[..]) != spared
                 && newer.cover(folder_slots, slots, count)
-                && !file.is_some_and(|file| newer.lag_behind(file))
+                && !file.map_or_else(
+                    || is_being_written(&self.root.for_group(folder_slots).path(name)),
+                    |file| newer.lag_behind(file),
+                )
             {
                 expired.push((folder_slots, name));
             }

@@ -28,7 +28,7 @@ pub enum Skip {
     LacksGroup,
     /// It is dated in the future, but from no later log position than other backups.
     Superseded,
-    /// It is dated in the future, and records no log position. It may hold the newest data.
+    /// It is dated in the future, and no log position orders it. It may hold the newest data.
     Unordered,
 }
 
@@ -137,14 +137,21 @@ impl Backups {
                 past.iter()
                     .any(|other| other.compare_position(file).is_some_and(by))
             };
+            // Otherwise it records no position, or its slots have been another group's since its own last backup.
+            let follows_past = |file: &BackupFile| {
+                let newest = past.iter().rfind(|other| other.slots.overlaps(&file.slots));
+                newest.map_or(file.origin().is_some(), |newest| {
+                    newest.compare_position(file).is_some()
+                })
+            };
             if backup.iter().any(|file| is_reached(file, Ordering::is_gt))
                 || backup.iter().all(|file| is_reached(file, Ordering::is_eq))
             {
                 skipped.extend(backup.iter().map(|file| (file, Skip::Superseded)));
-            } else if backup.iter().any(|file| file.origin().is_none()) {
-                skipped.extend(backup.iter().map(|file| (file, Skip::Unordered)));
-            } else {
+            } else if backup.iter().all(follows_past) {
                 ordered.extend(backup);
+            } else {
+                skipped.extend(backup.iter().map(|file| (file, Skip::Unordered)));
             }
         }
         (ordered, skipped)

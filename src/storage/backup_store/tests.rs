@@ -300,6 +300,75 @@ fn a_future_dated_backup_without_a_position_is_taken_only_if_its_slots_have_no_o
 }
 
 #[test]
+fn a_future_dated_backup_of_a_retired_group_is_not_taken_for_the_newest() {
+    let folder = Folder::new();
+    folder.add("8192-16383", FUTURE_S);
+    let current = folder.add(ALL, 20);
+    for _ in 0..2 {
+        assert_eq!(
+            folder.plan(OWN),
+            Ok((vec![current.clone()], vec![Skip::Unordered]))
+        );
+        folder.add("8192-16383", 10);
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_read_may_be_a_former_clusters_only_if_it_is_the_oldest() {
+    let folder = Folder::new();
+    // Reading a folder fails, even for root.
+    let add_unreadable =
+        |started_s| fs::create_dir(folder.location.path(&backup_file_name(started_s))).unwrap();
+    folder.add(ALL, 10);
+    add_unreadable(20);
+    assert_eq!(folder.inventory().unidentified_predecessor(), None);
+    add_unreadable(5);
+    assert!(
+        folder
+            .inventory()
+            .unidentified_predecessor()
+            .unwrap()
+            .contains(&backup_file_name(5))
+    );
+}
+
+#[test]
+fn damage_to_the_start_or_the_end_of_the_newest_file_is_noticed() {
+    let damages: [fn(&mut Vec<u8>); 2] = [
+        |bytes| bytes[0] = 0,
+        |bytes| bytes.truncate(bytes.len() - 1),
+    ];
+    for damage in damages {
+        let (folder, mut cache) = (Folder::new(), LabelCache::default());
+        let path = folder.add(ALL, 10);
+        let mut content = || {
+            Inventory::list(&folder.location, &mut cache)
+                .unwrap()
+                .files()[0]
+                .content
+                .clone()
+        };
+        assert!(matches!(content(), Content::Labelled(_)));
+        let mut bytes = fs::read(&path).unwrap();
+        damage(&mut bytes);
+        fs::write(&path, bytes).unwrap();
+        assert!(matches!(content(), Content::Damaged(_)));
+    }
+}
+
+#[test]
+fn retention_leaves_a_file_that_is_being_written() {
+    let folder = Folder::new();
+    let mut writer = folder
+        .location
+        .create(&backup_file_name(5), FileAccess::OwnerOnly)
+        .unwrap();
+    folder.add(ALL, 10);
+    folder.prune(OWN, ALL, 1, 10);
+    writer.finish().unwrap();
+}
+
+#[test]
 fn restore_skips_a_pre_split_backup_if_a_newer_one_overlaps() {
     let folder = Folder::new();
     let newest = || folder.plan(OWN).unwrap().0;

@@ -204,6 +204,28 @@ fn a_copy_of_a_directory_keeps_the_backups_of_the_original_and_a_renamed_one_pru
 }
 
 #[test]
+fn a_copy_of_an_earlier_releases_directory_is_recognized_by_its_file_times() {
+    let site = Site::new();
+    let fixture =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/a270b5b/segment-log.tar.gz");
+    fs::create_dir(site.path("release")).unwrap();
+    let unpacked = Command::new("tar")
+        .args(["--no-same-owner", "-xmzf"])
+        .arg(fixture)
+        .current_dir(site.path("release"))
+        .status();
+    assert!(unpacked.unwrap().success());
+    // File times have the resolution of a timer tick.
+    std::thread::sleep(std::time::Duration::from_millis(50));
+    copy(&site.path("release/0"), &site.path("copy"));
+    for (directory, is_copy) in [("release/0", false), ("copy", true)] {
+        let mut node = Node::start(&site.path(directory), &[]);
+        node.connect();
+        assert_eq!(node.stop().contains("is a copy"), is_copy);
+    }
+}
+
+#[test]
 fn a_restore_orders_backups_by_their_log_positions_or_refuses() {
     let site = Site::new();
     let mut node = Node::start(&site.path("data"), &["--cores", "3"]);
