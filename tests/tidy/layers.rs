@@ -45,11 +45,12 @@ const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
     (
         "fjall",
         &[
-            "src/storage/lsm.rs",
+            "src/storage/lsm/",
             "src/storage/log/",
             "src/storage/checkpoint/",
         ],
     ),
+    ("lsm_tree", &["src/storage/lsm/"]),
     ("io_uring", &["src/rt/"]),
     ("object_store", &["src/storage/backup_store/"]),
     (

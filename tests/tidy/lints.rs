@@ -125,7 +125,7 @@ const THREAD_STARTING_CALLS: &[(&str, Option<&str>)] = &[
     ("thread::{Builder", Some("src/rt/background.rs")),
     (".spawn_scoped(", Some("src/rt/background.rs")),
     ("LocalExecutorBuilder", Some("src/rt/executor.rs")),
-    ("Database::builder", Some("src/storage/lsm.rs")),
+    ("Database::builder", Some("src/storage/lsm/mod.rs")),
     ("thread::spawn", None),
     ("scope.spawn(", None),
     ("pthread_create", None),

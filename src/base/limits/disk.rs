@@ -16,8 +16,15 @@ pub const META_STORE_RESERVE_BYTES: u64 = 128 * 1024;
 /// The part of [`META_STORE_RESERVE_BYTES`] that is freed for one write: a few blocks, including file system metadata.
 pub const META_STORE_WRITE_BYTES: u64 = 32 * 1024;
 
-/// The retry interval for reopening a failed checkpoint store, and for making a checkpoint that was received from a
-/// peer the current one.
+/// The size of fjall's journals and list of keyspaces above which the meta store and the checkpoint store trim them.
+/// It lasts about two thousand votes, and a trimmed database has less than a quarter of it.
+pub const FJALL_OVERHEAD_BYTES_MAX: u64 = 256 * 1024;
+
+/// The free space that such a trim needs, for the new tables that it writes before it frees anything.
+pub const FJALL_TRIM_FREE_BYTES_MIN: u64 = 256 * 1024;
+
+/// The retry interval for reopening a failed checkpoint store, for making a checkpoint that was received from a peer
+/// the current one, and for deleting a superseded checkpoint that is still being read.
 pub const CHECKPOINT_STORE_RETRY_MS: u64 = 500;
 
 /// How often the log checks whether it may grow again, while it is throttled until a checkpoint completes. The interval

@@ -505,8 +505,7 @@ pub const CHECKPOINT_SORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const CHECKPOINT_SORT_MEMORY_DIVISOR: u64 = 32;
 
 /// Maximum number of incremental layers on a checkpoint's base. It is limited because loading reads all layers in
-/// parallel, and because deleting layers consumes fjall sequence numbers, of which the checkpoint store sets aside only
-/// a fixed number (`storage/checkpoint/database.rs`).
+/// parallel.
 pub const CHECKPOINT_LAYERS_MAX: usize = 16;
 
 /// Once the total size of the incremental layers exceeds the size of the checkpoint's base divided by this, the next

@@ -5,18 +5,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
-use fjall::compaction::Leveled;
-use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use crate::base::disk;
 use crate::base::error::Fatal;
-use crate::base::limits::CHECKPOINT_LAYERS_MAX;
 use crate::base::sync::Mutex;
 use crate::storage::lsm::{self, fatal_to_io_error, to_fatal, to_io_error};
 
-use super::meta::{CheckpointMeta, CheckpointPosition, Layer, keyspace_name};
+use super::layer_pool::{LayerKeyspace, LayerPool};
+use super::meta::{CheckpointMeta, CheckpointPosition, Layer};
 use super::migration::migrate;
 use super::run_writer::LayerSummary;
 
@@ -29,16 +27,14 @@ const VERIFIED_CHECKPOINT_KEY: &str = "verified";
 /// The key of the dummy row that [`advance_seqno`] writes.
 const SEQNO_DUMMY_KEY: &str = "outrun";
 
-/// The number of dummy writes in [`advance_seqno`]. It exceeds the number of fjall sequence numbers that are used to
-/// create one keyspace and delete all keyspaces of a checkpoint, at two per keyspace.
-const SEQNO_DUMMY_WRITE_COUNT: usize = 64;
-
-const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_DUMMY_WRITE_COUNT);
+/// How far [`advance_seqno`] advances. Deleting a keyspace takes about three sequence numbers, and an earlier release
+/// may have deleted the whole pool at once.
+const SEQNO_ADVANCE: u64 = 1 << 16;
 
 /// There is no block cache: rows are read once and in order, and each verification must read the files again.
 const CACHE_BYTES: u64 = 0;
 
-/// The journals are small, since only the manifest uses them.
+/// The journals are small, since layers and the manifest are ingested as tables.
 const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The number of fjall's background threads. With only one, unsynced writes starve journal rotation, and the journals
@@ -51,26 +47,26 @@ pub(super) struct CheckpointDb {
     /// This lock is never held across a blocking call.
     newest: Mutex<Option<NewestCheckpoint>>,
     /// `None` after a failure, until the next use reopens it.
-    database: Mutex<Option<Database>>,
+    database: Mutex<Option<OpenDatabase>>,
     /// See `Store::export_size_estimate`.
     pub export_bytes: AtomicU64,
     /// The newest generation in which a reader has found corruption; 0 if none.
     corrupt_generation: AtomicU64,
-    /// The deleted layers that an export may still be reading.
-    deleted_layers: Mutex<Vec<CloseFiles>>,
 }
 
-/// Closes the files of a deleted layer, and returns whether a reader can still open them again.
-type CloseFiles = Box<dyn Fn() -> bool + Send>;
+struct OpenDatabase {
+    pool: LayerPool,
+    database: Database,
+}
 
 struct NewestCheckpoint {
     meta: CheckpointMeta,
-    /// The open keyspace of each layer. `None` while the database is closed after a failure.
-    keyspaces: Option<Vec<Keyspace>>,
+    /// Pins the keyspace of each layer. `None` while the database is closed after a failure.
+    keyspaces: Option<Vec<LayerKeyspace>>,
 }
 
 impl CheckpointDb {
-    /// Opens the directory and deletes the keyspaces that the manifest does not reference.
+    /// Opens the directory and removes the layers that the manifest does not reference.
     pub fn open(dir: &Path) -> Result<CheckpointDb, Fatal> {
         let checkpoint_db = CheckpointDb {
             dir: dir.to_path_buf(),
@@ -78,9 +74,8 @@ impl CheckpointDb {
             database: Mutex::default(),
             export_bytes: AtomicU64::new(0),
             corrupt_generation: AtomicU64::new(0),
-            deleted_layers: Mutex::default(),
         };
-        checkpoint_db.database()?;
+        checkpoint_db.with_database(|_| ())?;
         checkpoint_db
             .remove_unreferenced_layers()
             .map_err(|error| Fatal::io("removing an unfinished checkpoint in", dir, error))?;
@@ -93,32 +88,41 @@ impl CheckpointDb {
 
     /// Returns the newest checkpoint and its layers' keyspaces, which stay readable while referenced. `None` if there
     /// is no checkpoint or a failure has closed the database.
-    pub fn pin_newest(&self) -> Option<(CheckpointMeta, Vec<Keyspace>)> {
+    pub fn pin_newest(&self) -> Option<(CheckpointMeta, Vec<LayerKeyspace>)> {
         let newest = self.newest.lock();
         let newest = newest.as_ref()?;
         Some((newest.meta.clone(), newest.keyspaces.clone()?))
     }
 
     /// Like [`CheckpointDb::pin_newest`], but reopens the database if a failure closed it. Blocks.
-    pub fn reopen_and_pin(&self) -> Result<Option<(CheckpointMeta, Vec<Keyspace>)>, Fatal> {
-        self.database()?;
+    pub fn reopen_and_pin(&self) -> Result<Option<(CheckpointMeta, Vec<LayerKeyspace>)>, Fatal> {
+        self.with_database(|_| ())?;
         Ok(self.pin_newest())
     }
 
-    /// Returns the database, reopening it after a failure. The manifest is then reread, since a write reported as
-    /// failed may have succeeded. Blocks.
-    fn database(&self) -> Result<Database, Fatal> {
+    /// Runs `work` on the database, reopening it after a failure. The manifest is then reread, since a write reported
+    /// as failed may have succeeded. Blocks.
+    fn with_database<T>(&self, work: impl FnOnce(&mut OpenDatabase) -> T) -> Result<T, Fatal> {
         let mut guard = self.database.lock();
-        if let Some(database) = &*guard {
-            return Ok(database.clone());
+        if let Some(open) = &mut *guard {
+            return Ok(work(open));
         }
         let database = open_database(&self.dir)?;
         lsm::catch_corruption_panic(&self.dir, || migrate(&self.dir, &database))?;
+        let pool = LayerPool::open(&database).map_err(|error| self.to_fatal(error))?;
         let newest =
-            lsm::catch_corruption_panic(&self.dir, || read_manifest(&self.dir, &database))?;
-        advance_seqno(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
+            lsm::catch_corruption_panic(&self.dir, || read_manifest(&self.dir, &database, &pool))?;
         *self.newest.lock() = newest;
-        Ok(guard.insert(database).clone())
+        Ok(work(guard.insert(OpenDatabase { pool, database })))
+    }
+
+    /// Like [`CheckpointDb::with_database`], for work that can fail.
+    fn try_with_database<T>(
+        &self,
+        work: impl FnOnce(&mut OpenDatabase) -> fjall::Result<T>,
+    ) -> io::Result<T> {
+        let result = self.with_database(work).map_err(fatal_to_io_error)?;
+        result.map_err(to_io_error)
     }
 
     /// Closes the database after a failure, which may have poisoned it. The next use reopens it.
@@ -129,25 +133,28 @@ impl CheckpointDb {
         *self.database.lock() = None;
     }
 
-    /// Creates an empty keyspace for a new layer's rows. Blocks.
-    pub fn create_layer_keyspace(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
-        let database = self.database().map_err(fatal_to_io_error)?;
-        advance_seqno(&database)?;
-        let keyspace = database
-            .keyspace(&keyspace_name(generation), layer_keyspace_options)
-            .map_err(to_io_error)?;
-        Ok((database, keyspace))
+    /// Returns an empty keyspace for a new layer's rows, and its number. Blocks.
+    pub fn start_layer(&self) -> io::Result<(u64, LayerKeyspace)> {
+        self.try_with_database(|OpenDatabase { pool, database }| {
+            // Detects a failed background compaction, which ingestion does not.
+            database.persist(PersistMode::Buffer)?;
+            if let Some(reused) = pool.reuse()? {
+                return Ok(reused);
+            }
+            advance_seqno(database)?;
+            pool.grow(database)
+        })
     }
 
     /// Returns the checkpoint that a complete layer makes, with its layers' keyspaces. An incremental layer extends the
     /// previous checkpoint, which must be at log index `previous_checkpoint_index`.
     pub fn assemble(
         &self,
-        keyspace: &Keyspace,
+        keyspace: &LayerKeyspace,
         (origin, is_ahead_of_log): (CheckpointPosition, bool),
         previous_checkpoint_index: Option<u64>,
         summary: LayerSummary,
-    ) -> io::Result<(CheckpointMeta, Vec<Keyspace>)> {
+    ) -> io::Result<(CheckpointMeta, Vec<LayerKeyspace>)> {
         let (mut layers, mut keyspaces, mut is_verified) = (Vec::new(), Vec::new(), true);
         if !summary.layer.inherited_ranges.is_empty() {
             let previous = self.pin_newest();
@@ -159,7 +166,8 @@ impl CheckpointDb {
             };
             (layers, keyspaces, is_verified) = (meta.layers, pinned, meta.is_verified);
         }
-        let generation = summary.layer.generation;
+        let generation = self.newest().map_or(1, |meta| meta.generation + 1);
+        let generation = generation.max(summary.layer.number);
         layers.push(summary.layer);
         keyspaces.push(keyspace.clone());
         let meta = CheckpointMeta {
@@ -210,21 +218,9 @@ impl CheckpointDb {
     /// Records a checkpoint, which the caller has verified, in the manifest as the newest one. Blocks.
     pub fn publish(
         &self,
-        database: &Database,
-        (meta, keyspaces): (CheckpointMeta, Vec<Keyspace>),
+        (meta, keyspaces): (CheckpointMeta, Vec<LayerKeyspace>),
     ) -> io::Result<CheckpointMeta> {
-        let manifest = database
-            .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
-            .map_err(to_io_error)?;
-        if meta.is_verified {
-            manifest
-                .insert(VERIFIED_CHECKPOINT_KEY, meta.to_bytes())
-                .map_err(to_io_error)?;
-        }
-        manifest
-            .insert(NEWEST_CHECKPOINT_KEY, meta.to_bytes())
-            .map_err(to_io_error)?;
-        flush(database, &manifest)?;
+        self.try_with_database(|open| write_manifest(&open.database, &meta))?;
         *self.newest.lock() = Some(NewestCheckpoint {
             meta: meta.clone(),
             keyspaces: Some(keyspaces),
@@ -240,23 +236,22 @@ impl CheckpointDb {
         summary: LayerSummary,
     ) -> io::Result<CheckpointMeta> {
         self.close();
-        let database = self.database().map_err(fatal_to_io_error)?;
-        let name = summary.layer.keyspace_name();
-        if !database.keyspace_exists(&name) {
-            return Err(io::Error::other(format!("{name} is missing")));
-        }
-        let keyspace = database
-            .keyspace(&name, layer_keyspace_options)
-            .map_err(to_io_error)?;
-        self.publish(
-            &database,
-            self.assemble(&keyspace, (origin, true), None, summary)?,
-        )
+        let layer = &summary.layer;
+        let keyspace = self.try_with_database(|open| Ok(open.pool.pin(layer.number)))?;
+        let missing = || io::Error::other(format!("{} is missing", layer.keyspace_name()));
+        let keyspace = keyspace.ok_or_else(missing)?;
+        self.publish(self.assemble(&keyspace, (origin, true), None, summary)?)
     }
 
-    /// Whether a failure has closed the database.
-    pub fn is_closed(&self) -> bool {
-        self.database.lock().is_none()
+    /// Whether [`CheckpointDb::remove_unreferenced_layers`] has work left: a failure has closed the database, or a
+    /// reader had pinned a superseded layer.
+    pub fn needs_cleanup(&self) -> bool {
+        let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
+        let is_superseded = |number| layers.iter().all(|layer| layer.number != number);
+        let database = self.database.lock();
+        database
+            .as_ref()
+            .is_none_or(|open| open.pool.occupied().any(is_superseded))
     }
 
     pub fn dir(&self) -> &Path {
@@ -268,57 +263,26 @@ impl CheckpointDb {
         to_fatal(&self.dir, error)
     }
 
-    /// Removes every layer keyspace that the manifest does not reference. Blocks.
+    /// Deletes the rows of every layer that neither the manifest nor a reader references. Blocks.
     pub fn remove_unreferenced_layers(&self) -> io::Result<()> {
-        let database = self.database().map_err(fatal_to_io_error)?;
-        let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
-        let live: Vec<String> = layers.iter().map(Layer::keyspace_name).collect();
-        for name in database.list_keyspace_names() {
-            if *name == *MANIFEST_KEYSPACE || live.iter().any(|live| **live == *name) {
-                continue;
-            }
-            let keyspace = database
-                .keyspace(&name, layer_keyspace_options)
-                .map_err(to_io_error)?;
-            let close_files = file_closer(&keyspace);
-            database.delete_keyspace(keyspace).map_err(to_io_error)?;
-            self.deleted_layers.lock().push(close_files);
-        }
-        self.deleted_layers
-            .lock()
-            .retain(|close_files| close_files());
-        Ok(())
+        self.try_with_database(|open| open.pool.clear_unpinned())
     }
 }
 
-/// fjall 3.1.13 unlinks a deleted keyspace's tables, but leaves those that were read open in its cache of descriptors,
-/// so their disk space stays in use.
-fn file_closer(keyspace: &Keyspace) -> CloseFiles {
-    let (tree, config) = (&keyspace.tree, keyspace.tree.tree_config());
-    let version = tree.current_version();
-    let tables = Vec::from_iter(version.iter_tables().map(|table| (tree.id(), table.id())));
-    let (dir, cache) = (
-        config.path.clone(),
-        config.descriptor_table.as_ref().map(Arc::downgrade),
-    );
-    Box::new(move || {
-        let Some(cache) = cache.as_ref().and_then(Weak::upgrade) else {
-            return false;
-        };
-        let has_reader = dir.exists();
-        for table in &tables {
-            cache.remove_for_table(&(*table).into());
-        }
-        has_reader
-    })
+fn manifest_keyspace(database: &Database) -> fjall::Result<Keyspace> {
+    database.keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
 }
 
-/// The options of a layer's fjall keyspace. Rows are read rarely and only in key order, so Bloom filters and compaction
-/// are disabled.
-pub(super) fn layer_keyspace_options() -> KeyspaceCreateOptions {
-    KeyspaceCreateOptions::default()
-        .expect_point_read_hits(true)
-        .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(u8::MAX)))
+/// Atomically and durably replaces the manifest. Its rows are ingested as a table, because fjall keeps a journal until
+/// it has 64 MB, and silently drops the tail of a corrupt one.
+pub(super) fn write_manifest(database: &Database, meta: &CheckpointMeta) -> fjall::Result<()> {
+    let manifest = manifest_keyspace(database)?;
+    let mut table = manifest.start_ingestion()?;
+    table.write(NEWEST_CHECKPOINT_KEY, meta.to_bytes())?;
+    if meta.is_verified {
+        table.write(VERIFIED_CHECKPOINT_KEY, meta.to_bytes())?;
+    }
+    table.finish()
 }
 
 /// Durably raises fjall's sequence number counter above the numbers that it used to create or delete keyspaces so far.
@@ -327,24 +291,15 @@ pub(super) fn layer_keyspace_options() -> KeyspaceCreateOptions {
 /// keyspaces alone. If a keyspace was deleted after the last write to a surviving one, the deletion's sequence number
 /// is then higher than the recovered counter. The next keyspace would reuse the deleted one's id, be shadowed by its
 /// tombstone, and vanish on the next open.
-pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
-    let manifest = database
-        .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
-        .map_err(to_io_error)?;
-    for _ in 0..SEQNO_DUMMY_WRITE_COUNT {
-        manifest.insert(SEQNO_DUMMY_KEY, []).map_err(to_io_error)?;
-    }
-    database.persist(PersistMode::SyncAll).map_err(to_io_error)
-}
-
-/// Syncs fjall's journal, then flushes the keyspace's memtable to SSTables. The journal alone is not enough: at
-/// startup, fjall silently drops the tail of a corrupt journal.
-pub(super) fn flush(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
-    lsm::flush(database, keyspace).map_err(to_io_error)
+pub(super) fn advance_seqno(database: &Database) -> fjall::Result<()> {
+    let counter = &database.supervisor.seqno;
+    counter.fetch_max(counter.get() + SEQNO_ADVANCE);
+    manifest_keyspace(database)?.insert(SEQNO_DUMMY_KEY, [])?;
+    database.persist(PersistMode::SyncAll)
 }
 
 fn open_database(dir: &Path) -> Result<Database, Fatal> {
-    lsm::open(dir, |builder| {
+    lsm::open_trimmed(dir, |builder| {
         builder
             .worker_threads(WORKER_THREADS)
             .cache_size(CACHE_BYTES)
@@ -353,16 +308,18 @@ fn open_database(dir: &Path) -> Result<Database, Fatal> {
     })
 }
 
-fn read_manifest(dir: &Path, database: &Database) -> Result<Option<NewestCheckpoint>, Fatal> {
+fn read_manifest(
+    dir: &Path,
+    database: &Database,
+    pool: &LayerPool,
+) -> Result<Option<NewestCheckpoint>, Fatal> {
     let corrupt = |what: String| Fatal::Corrupt {
         what: format!("checkpoint {}: {what}", dir.display()),
     };
     if !database.keyspace_exists(MANIFEST_KEYSPACE) {
         return Ok(None);
     }
-    let manifest = database
-        .keyspace(MANIFEST_KEYSPACE, KeyspaceCreateOptions::default)
-        .map_err(|error| to_fatal(dir, error))?;
+    let manifest = manifest_keyspace(database).map_err(|error| to_fatal(dir, error))?;
     let Some(row) = manifest
         .get(NEWEST_CHECKPOINT_KEY)
         .map_err(|error| to_fatal(dir, error))?
@@ -378,13 +335,8 @@ fn read_manifest(dir: &Path, database: &Database) -> Result<Option<NewestCheckpo
     let verified = manifest.get(VERIFIED_CHECKPOINT_KEY);
     meta.is_verified = verified.map_err(|error| to_fatal(dir, error))? == Some(row);
     let open = |layer: &Layer| {
-        let name = layer.keyspace_name();
-        if !database.keyspace_exists(&name) {
-            return Err(corrupt(format!("{name} is missing")));
-        }
-        database
-            .keyspace(&name, layer_keyspace_options)
-            .map_err(|error| to_fatal(dir, error))
+        let missing = || corrupt(format!("{} is missing", layer.keyspace_name()));
+        pool.pin(layer.number).ok_or_else(missing)
     };
     Ok(Some(NewestCheckpoint {
         keyspaces: Some(meta.layers.iter().map(open).collect::<Result<_, _>>()?),

@@ -20,6 +20,7 @@ use crate::rt::WakeRegistration;
 
 use super::database::CheckpointDb;
 use super::frame::FrameEncoder;
+use super::layer_pool::LayerKeyspace;
 use super::load::{read_checkpoint, to_fatal};
 use super::merge::read_rows;
 use super::meta::{CheckpointMeta, CheckpointPosition};
@@ -39,7 +40,7 @@ pub struct Export {
 struct PinnedCheckpoint {
     checkpoint_db: Arc<CheckpointDb>,
     meta: CheckpointMeta,
-    keyspaces: Vec<fjall::Keyspace>,
+    keyspaces: Vec<LayerKeyspace>,
 }
 
 #[derive(Default)]
@@ -136,9 +137,9 @@ impl CheckpointReader {
             meta,
             keyspaces,
         } = &self.0;
-        // The value id is the record's number, whose upper half is the generation of its layer.
+        // The value id is the record's number, whose upper half is the number of its layer.
         let mut layers = meta.layers.iter();
-        let layer = layers.position(|layer| layer.generation == start.id >> 32);
+        let layer = layers.position(|layer| layer.number == start.id >> 32);
         let [first, end] = [start.id, start.id + 1].map(|number| {
             let prefix = RowPrefix::for_multipart(start.head.db, start.head.key, number);
             prefix.as_bytes().into()
@@ -185,11 +186,6 @@ impl Drop for Export {
     fn drop(&mut self) {
         self.queue.state.lock().is_consumer_dropped = true;
         self.queue.not_full.notify_one();
-        if let Some(checkpoint) = self.checkpoint.take() {
-            // Dropping the last reference to the fjall keyspace of a superseded checkpoint deletes its files, which
-            // must not block an executor.
-            let _ = rt::spawn_thread("checkpoint-drop", move || drop(checkpoint));
-        }
     }
 }
 

@@ -13,7 +13,7 @@ use super::tests::{
 };
 use super::*;
 
-const ALL_DATABASES_MASK: u16 = u16::MAX >> (16 - DATABASES);
+pub(super) const ALL_DATABASES_MASK: u16 = u16::MAX >> (16 - DATABASES);
 
 /// Changes, removes and adds a few keys, both small ones and ones whose value spans several storage rows.
 fn mutate_randomly(model: &mut Model, rng: &mut TestRng) {
@@ -37,7 +37,7 @@ fn mutate_randomly(model: &mut Model, rng: &mut TestRng) {
 }
 
 /// Writes an incremental checkpoint if the store allows one, otherwise a full one.
-fn write_next_checkpoint(
+pub(super) fn write_next_checkpoint(
     store: &Store,
     index: u64,
     (before, current): (&Model, &Model),

@@ -6,8 +6,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use fjall::Keyspace;
-
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_READ_BYTES;
 use crate::base::slot::{shard_of, slot_of, slots_of};
@@ -17,6 +15,7 @@ use crate::rt;
 use crate::storage::lsm;
 
 use super::database::CheckpointDb;
+use super::layer_pool::LayerKeyspace;
 use super::merge::{LayerMerge, OldestLiveLayers, RowError, RowErrorKind};
 use super::meta::CheckpointMeta;
 use super::row::{LayerChecksum, META_SLOT, RowReader};
@@ -37,7 +36,7 @@ struct Loader<'l> {
     checkpoint_db: &'l CheckpointDb,
     meta: &'l CheckpointMeta,
     /// The fjall keyspace of each layer.
-    keyspaces: &'l [Keyspace],
+    keyspaces: &'l [LayerKeyspace],
     oldest_live_layers: OldestLiveLayers,
     shard_count: usize,
     order: LoadOrder,
@@ -83,7 +82,7 @@ impl Store {
 pub(super) fn read_checkpoint<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
-    keyspaces: &[Keyspace],
+    keyspaces: &[LayerKeyspace],
     shards: usize,
     sink: impl Fn(usize) -> S + Sync,
     progress: impl Fn(u64, u64) + Sync,
@@ -100,7 +99,7 @@ where
 pub(super) fn count_entries(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
-    keyspaces: &[Keyspace],
+    keyspaces: &[LayerKeyspace],
 ) -> Result<u64, Fatal> {
     let to = (cpu_count(), LoadOrder::EntriesFirst);
     read_with_load_order(
@@ -128,7 +127,7 @@ fn cpu_count() -> usize {
 fn read_with_load_order<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
-    keyspaces: &[Keyspace],
+    keyspaces: &[LayerKeyspace],
     (shard_count, order): (usize, LoadOrder),
     sink: impl Fn(usize) -> S + Sync,
     progress: impl Fn(u64, u64) + Sync,

@@ -15,6 +15,7 @@ use crate::base::slot::SLOTS;
 use crate::data::value::DeserializeError;
 use crate::storage::lsm::to_io_error;
 
+use super::layer_pool::LayerKeyspace;
 use super::meta::Layer;
 use super::row::{
     LayerChecksum, META_SLOT, REMOVAL_ROW_PREFIX_BYTES, SLOT_DB_PREFIX_BYTES, entry_name, is_pack,
@@ -106,7 +107,7 @@ impl<'l> LayerMerge<'l> {
     /// Starts reading `slots` from all layers. `keyspaces` has one fjall keyspace per layer.
     pub fn new(
         layers: &[Layer],
-        keyspaces: &[Keyspace],
+        keyspaces: &[LayerKeyspace],
         oldest_live_layers: &'l OldestLiveLayers,
         slots: Range<u16>,
     ) -> Result<Self, RowError> {

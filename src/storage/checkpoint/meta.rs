@@ -19,7 +19,7 @@
 //!
 //! | bytes | meaning, for each layer |
 //! |---|---|
-//! | 8, 8, 8, 8 | generation, number of rows, sum of the rows' checksums, size of the rows in bytes |
+//! | 8, 8, 8, 8 | number of its keyspace, number of rows, sum of the rows' checksums, size of the rows in bytes |
 //! | 2 | number of sorted runs that hold removal rows |
 //! | 2 | number of inherited ranges: slots and databases in which the rows of older layers remain valid |
 //! | 2, 2, 2 | per inherited range: bitmask of databases, first slot, exclusive end slot |
@@ -62,7 +62,8 @@ pub struct CheckpointPosition {
 pub struct CheckpointMeta {
     pub origin: CheckpointPosition,
     /// The checkpoint's sequence number, which is higher than that of every earlier complete checkpoint in this
-    /// directory.
+    /// directory. It is at least the number of each layer, because releases up to 0.3.0 write their next layer to the
+    /// keyspace of the next generation.
     pub generation: u64,
     /// The number of entries (keys), including expired ones not yet removed.
     pub entry_count: u64,
@@ -79,7 +80,8 @@ pub struct CheckpointMeta {
 /// The base or incremental layer that one checkpoint wrote.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Layer {
-    pub generation: u64,
+    /// The number of the keyspace that holds the rows. It says nothing about the layer's age.
+    pub number: u64,
     pub checksum: LayerChecksum,
     /// The size of all rows, excluding storage engine overhead.
     pub bytes: u64,
@@ -120,7 +122,8 @@ impl CheckpointMeta {
 
     /// The error for a read that has `found` another number of entries.
     pub(super) fn entry_count_error(&self, found: u64) -> Fatal {
-        let (name, expected) = (keyspace_name(self.generation), self.entry_count);
+        let name = self.layers.last().map(Layer::keyspace_name);
+        let (name, expected) = (name.unwrap_or_default(), self.entry_count);
         let what = format!("checkpoint {name}: found {found} entries, expected {expected}");
         Fatal::Corrupt { what }
     }
@@ -143,7 +146,7 @@ impl CheckpointMeta {
         put_u16s(&mut bytes, [self.layers.len() as u16]);
         for layer in &self.layers {
             let LayerChecksum { rows, sum } = layer.checksum;
-            put_u64s(&mut bytes, [layer.generation, rows, sum, layer.bytes]);
+            put_u64s(&mut bytes, [layer.number, rows, sum, layer.bytes]);
             put_u16s(
                 &mut bytes,
                 [layer.removal_run_count, layer.inherited_ranges.len() as u16],
@@ -214,12 +217,17 @@ impl Layer {
 
     /// The name of the fjall keyspace that holds this layer's rows.
     pub fn keyspace_name(&self) -> String {
-        keyspace_name(self.generation)
+        keyspace_name(self.number)
     }
 }
 
-pub(super) fn keyspace_name(generation: u64) -> String {
-    format!("image-{generation}")
+pub(super) fn keyspace_name(number: u64) -> String {
+    format!("image-{number}")
+}
+
+/// The inverse of [`keyspace_name`].
+pub(super) fn keyspace_number(name: &str) -> Option<u64> {
+    name.strip_prefix("image-")?.parse().ok()
 }
 
 fn put_u64s<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
@@ -231,7 +239,7 @@ fn put_u16s<const N: usize>(bytes: &mut Vec<u8>, numbers: [u16; N]) {
 }
 
 fn read_layer(reader: &mut ByteReader<'_>) -> Result<Layer, DeserializeError> {
-    let generation = reader.u64()?;
+    let number = reader.u64()?;
     let checksum = LayerChecksum {
         rows: reader.u64()?,
         sum: reader.u64()?,
@@ -246,7 +254,7 @@ fn read_layer(reader: &mut ByteReader<'_>) -> Result<Layer, DeserializeError> {
         })
     });
     Ok(Layer {
-        generation,
+        number,
         checksum,
         bytes,
         removal_run_count,
@@ -259,8 +267,8 @@ mod tests {
     use super::*;
 
     fn sample_meta() -> CheckpointMeta {
-        let layer = |generation, bytes, inherited_ranges| Layer {
-            generation,
+        let layer = |number, bytes, inherited_ranges| Layer {
+            number,
             checksum: LayerChecksum { rows: 5, sum: 99 },
             bytes,
             removal_run_count: 2,

@@ -16,13 +16,12 @@ use crate::data::value::chunk::{ChunkReader, Record, start_chunk};
 use crate::rt::failpoint;
 use crate::storage::lsm::to_fatal;
 
-use super::database::{
-    MANIFEST_KEYSPACE, NEWEST_CHECKPOINT_KEY, advance_seqno, flush, layer_keyspace_options,
-};
+use super::database::{MANIFEST_KEYSPACE, NEWEST_CHECKPOINT_KEY, advance_seqno, write_manifest};
+use super::layer_pool::layer_keyspace_options;
 use super::meta::{CheckpointMeta, CheckpointPosition, keyspace_name};
 use super::run_writer::{LayerSummary, SortedRunWriter};
 
-/// Migrates the checkpoint if the manifest is a legacy one. The legacy keyspace is deleted later, as unreferenced.
+/// Migrates the checkpoint if the manifest is a legacy one. The legacy keyspace is emptied later, as unreferenced.
 /// Blocks.
 pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
     if !database.keyspace_exists(MANIFEST_KEYSPACE) {
@@ -46,11 +45,11 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
             .keyspace(name, layer_keyspace_options)
             .map_err(failed)
     };
-    advance_seqno(database).map_err(|error| write_error(dir, error))?;
+    advance_seqno(database).map_err(failed)?;
     if database.keyspace_exists(&target) {
         database.delete_keyspace(open(&target)?).map_err(failed)?;
         failpoint("partial-image-removed");
-        advance_seqno(database).map_err(|error| write_error(dir, error))?;
+        advance_seqno(database).map_err(failed)?;
     }
     let target_keyspace = open(&target)?;
     failpoint("image-created");
@@ -76,11 +75,9 @@ pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
         is_ahead_of_log: old.is_from_peer,
         layers: vec![written.layer],
     };
-    manifest
-        .insert(NEWEST_CHECKPOINT_KEY, meta.to_bytes())
-        .map_err(failed)?;
+    write_manifest(database, &meta).map_err(failed)?;
     failpoint("manifest-written");
-    flush(database, &manifest).map_err(|error| write_error(dir, error))
+    Ok(())
 }
 
 /// Copies all records, and verifies them against the legacy manifest's digest.

@@ -5,16 +5,16 @@
 //! serialized records (`data/value/chunk.rs`). A new base is written when the incremental layers grow too many or too
 //! large ([`crate::base::limits`]), or when a shard has not tracked its changes.
 //!
-//! Each layer has its own fjall keyspace (a column family), named `image-<generation>` after the sequence number of the
-//! checkpoint that wrote it. The *manifest* lists the layers of the newest checkpoint. It references a layer only after
-//! all the layer's *rows* (fjall key-value pairs) are durable, and obsolete layers are deleted only after that. So
-//! after the first checkpoint, a complete one always exists.
+//! Each layer has its own fjall keyspace (a column family), taken from a pool (`layer_pool.rs`). The *manifest* lists
+//! the layers of the newest checkpoint. It references a layer only after all the layer's *rows* (fjall key-value pairs)
+//! are durable, and obsolete layers are emptied only after that. So after the first checkpoint, a complete one always
+//! exists.
 //!
 //! | fjall keyspace | row key | row value |
 //! |---|---|---|
 //! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
 //! | `manifest` | `verified` | a copy of `newest`, unless a release that verifies nothing wrote one of the layers |
-//! | `image-<generation>` | slot, database, row type and Redis key, see `row.rs` | a checksum, then a chunk record |
+//! | `image-<number>` | slot, database, row type and Redis key, see `row.rs` | a checksum, then a chunk record |
 //!
 //! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Each layer lists the slot ranges and
 //! databases that it inherits from older layers; everywhere else, their rows are obsolete.
@@ -35,6 +35,7 @@
 //!   checkpoint is rejected with an error that names the row. Only one known kind of damage is repaired (`repair/`).
 //! - A checkpoint is read back, with all its layers, before the manifest names it. Only a verified checkpoint gets
 //!   incremental ones on top.
+//! - The number of checkpoints written has no effect on disk space, memory or descriptors.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
 //!   write poisons it.
 //!
@@ -51,6 +52,8 @@ mod frame;
 mod import;
 #[cfg_attr(feature = "sim", allow(dead_code))]
 mod large_entry;
+#[cfg(not(feature = "sim"))]
+mod layer_pool;
 #[cfg(not(feature = "sim"))]
 mod load;
 #[cfg(not(feature = "sim"))]
@@ -98,6 +101,8 @@ mod import_tests;
 mod large_value_tests;
 #[cfg(test)]
 mod layer_tests;
+#[cfg(test)]
+mod reuse_tests;
 #[cfg(test)]
 mod round_trip_tests;
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(super) struct SortedRunWriter<'d> {
     run_bytes_max: usize,
     row_writer: RowWriter,
     /// The last number given to a multi-part record, metadata record or packed row, to make its row key unique. Each
-    /// generation (checkpoint sequence number) has its own range of numbers.
+    /// layer of a checkpoint has its own range of numbers.
     last_record_number: u64,
     digest: Digest,
     /// The entry count that the shards reported.
@@ -114,19 +114,19 @@ struct ChunkSpan {
 const _: () = assert!(size_of::<PendingRow>() <= 56);
 
 impl<'d> SortedRunWriter<'d> {
-    /// Starts an empty layer for the checkpoint with the sequence number `generation`.
-    pub fn new(keyspace: &'d Keyspace, generation: u64, use_packed_rows: bool) -> Self {
+    /// Starts an empty layer in the keyspace that has `number`.
+    pub fn new(keyspace: &'d Keyspace, number: u64, use_packed_rows: bool) -> Self {
         let run_bytes = (memory::used_bytes() / CHECKPOINT_SORT_MEMORY_DIVISOR) as usize;
         SortedRunWriter {
             keyspace,
             layer: Layer {
-                generation,
+                number,
                 ..Layer::default()
             },
             run: PendingRun::default(),
             run_bytes_max: run_bytes.clamp(CHECKPOINT_SORT_BYTES_MIN, CHECKPOINT_SORT_BYTES_MAX),
             row_writer: RowWriter::default(),
-            last_record_number: generation << 32,
+            last_record_number: number << 32,
             digest: Digest::default(),
             expected_entries: 0,
             use_packed_rows,

@@ -63,7 +63,7 @@ impl PendingCheckpoint {
         let mut checkpoint_db = self.checkpoint_db.0.lock();
         let previous = checkpoint_db.as_ref();
         let mut layer = Layer {
-            generation: previous.map_or(1, |(meta, _)| meta.generation + 1),
+            number: previous.map_or(1, |(meta, _)| meta.generation + 1),
             bytes: chunks.iter().map(|chunk| chunk.len() as u64).sum(),
             ..Layer::default()
         };
@@ -83,7 +83,7 @@ impl PendingCheckpoint {
         let meta = CheckpointMeta {
             is_verified: true,
             origin: self.origin.clone(),
-            generation: layer.generation,
+            generation: layer.number,
             entry_count: merged.expected_entries,
             is_ahead_of_log: self.is_import || self.is_ahead_of_log.load(Ordering::Relaxed),
             layers,

@@ -11,7 +11,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use fjall::Keyspace;
 
 use crate::base::disk;
 use crate::base::error::Fatal;
@@ -22,6 +21,7 @@ use crate::rt::{self, cross_thread};
 use crate::storage::lsm::fatal_to_io_error;
 
 use super::database::CheckpointDb;
+use super::layer_pool::LayerKeyspace;
 use super::load::read_checkpoint;
 use super::meta::{CheckpointMeta, CheckpointPosition, VERIFICATION_FAILED};
 use super::queue::{Queue, WorkItem};
@@ -81,13 +81,12 @@ impl Store {
     /// `dir` is unusable or locked, or its manifest is corrupt or references a missing layer.
     pub fn open(dir: &Path) -> Result<Store, Fatal> {
         let checkpoint_db = Arc::new(CheckpointDb::open(dir)?);
-        let generation = checkpoint_db.newest().map_or(0, |meta| meta.generation);
         let busy = Arc::<BusyState>::default();
         let (jobs, queue) = bounded(1);
         let thread = {
             let (checkpoint_db, busy) = (checkpoint_db.clone(), busy.clone());
             rt::spawn_thread("checkpoint", move || {
-                run_jobs(&checkpoint_db, generation, &queue, &busy)
+                run_jobs(&checkpoint_db, &queue, &busy)
             })
             .map_err(|error| Fatal::io("starting a thread for", dir, error))?
         };
@@ -202,23 +201,15 @@ impl Drop for Store {
 }
 
 /// The checkpoint thread: runs one job at a time until the store is dropped.
-fn run_jobs(
-    checkpoint_db: &CheckpointDb,
-    generation: u64,
-    jobs: &Receiver<WriteJob>,
-    busy: &BusyState,
-) {
+fn run_jobs(checkpoint_db: &CheckpointDb, jobs: &Receiver<WriteJob>, busy: &BusyState) {
     rt::defer_to_cores();
-    for generation in generation + 1.. {
-        let Some(job) = next_job(checkpoint_db, jobs) else {
-            return;
-        };
+    while let Some(job) = next_job(checkpoint_db, jobs) {
         // Closes the job's queue and wakes all tasks that wait for the job, even on a panic.
         let _guard = JobGuard {
             queue: &job.queue,
             busy,
         };
-        let result = write_checkpoint(checkpoint_db, &job, generation);
+        let result = write_checkpoint(checkpoint_db, &job);
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
         match result {
@@ -246,9 +237,10 @@ fn run_jobs(
     }
 }
 
-/// Waits for a job, and meanwhile reopens the database if an error has closed it: followers may need its checkpoint.
+/// Waits for a job. Meanwhile it reopens the database if an error has closed it, since followers may need its
+/// checkpoint, and removes the superseded layers that readers have released.
 fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<WriteJob>) -> Option<WriteJob> {
-    while checkpoint_db.is_closed() {
+    while checkpoint_db.needs_cleanup() {
         match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_STORE_RETRY_MS)) {
             Ok(job) => return Some(job),
             Err(RecvTimeoutError::Disconnected) => return None,
@@ -274,13 +266,9 @@ impl Drop for JobGuard<'_> {
 }
 
 /// Writes one checkpoint, verifies it and publishes it in the manifest.
-fn write_checkpoint(
-    checkpoint_db: &CheckpointDb,
-    job: &WriteJob,
-    generation: u64,
-) -> io::Result<()> {
-    let (database, keyspace) = checkpoint_db.create_layer_keyspace(generation)?;
-    let mut run_writer = SortedRunWriter::new(&keyspace, generation, job.use_packed_rows);
+fn write_checkpoint(checkpoint_db: &CheckpointDb, job: &WriteJob) -> io::Result<()> {
+    let (number, keyspace) = checkpoint_db.start_layer()?;
+    let mut run_writer = SortedRunWriter::new(&keyspace, number, job.use_packed_rows);
     let outcome = loop {
         match job.queue.take() {
             WorkItem::Chunk(chunk) => run_writer.add_chunk(chunk)?,
@@ -309,8 +297,8 @@ fn write_checkpoint(
         if !job.is_import {
             job.read_back(checkpoint_db, &checkpoint)?;
         }
-        let mut result = checkpoint_db.publish(&database, checkpoint);
-        drop((database, keyspace));
+        let mut result = checkpoint_db.publish(checkpoint);
+        drop(keyspace);
         // Raft has already accepted a checkpoint that was received from another node, so an error would stop the node
         // until a restart. Retry instead.
         if let (Err(error), true) = (&result, job.is_import) {
@@ -331,9 +319,9 @@ impl WriteJob {
     fn assemble(
         &self,
         checkpoint_db: &CheckpointDb,
-        keyspace: &Keyspace,
+        keyspace: &LayerKeyspace,
         summary: LayerSummary,
-    ) -> io::Result<(CheckpointMeta, Vec<Keyspace>)> {
+    ) -> io::Result<(CheckpointMeta, Vec<LayerKeyspace>)> {
         let origin = (
             self.origin.clone(),
             self.is_import || self.queue.is_ahead_of_log(),
@@ -350,7 +338,7 @@ impl WriteJob {
     fn read_back(
         &self,
         checkpoint_db: &CheckpointDb,
-        (meta, keyspaces): &(CheckpointMeta, Vec<Keyspace>),
+        (meta, keyspaces): &(CheckpointMeta, Vec<LayerKeyspace>),
     ) -> io::Result<()> {
         let discard = |_| match self.queue.is_aborted() {
             true => Err(Fatal::Setup("the checkpoint was aborted".into())),

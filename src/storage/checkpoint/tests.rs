@@ -254,7 +254,7 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Every file below `dir`, with its length and modification time.
-fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
+pub(super) fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let mut found = Vec::new();
     for entry in list_dir(dir) {
         match entry.metadata() {
@@ -277,6 +277,7 @@ pub(crate) fn crash_copy(from: &Path, to: &Path) -> Option<PathBuf> {
     (file_stats(from) == before).then(|| to.to_path_buf())
 }
 
+/// The names of the layer keyspaces that have rows.
 pub(super) fn layer_keyspace_names(dir: &Path) -> Vec<String> {
     let database = Database::builder(dir).open().unwrap();
     let names = database.list_keyspace_names();
@@ -284,6 +285,10 @@ pub(super) fn layer_keyspace_names(dir: &Path) -> Vec<String> {
         .iter()
         .map(|name| name.to_string())
         .filter(|name| name.starts_with("image"))
+        .filter(|name| {
+            let rows = database.keyspace(name, KeyspaceCreateOptions::default);
+            !rows.unwrap().is_empty().unwrap()
+        })
         .collect();
     names.sort();
     names

@@ -151,7 +151,8 @@ fn thread_exited_error() -> io::Error {
 }
 
 fn open_database(directory: &Path) -> Result<(Database, Keyspace), Fatal> {
-    let database = lsm::open(directory, |builder| builder.worker_threads(1))?;
+    // Only a trim flushes and compacts, so no background thread can fail on a full disk and poison the database.
+    let database = lsm::open_trimmed(directory, |builder| builder.worker_threads_unchecked(0))?;
     let keyspace = database
         .keyspace("meta", KeyspaceCreateOptions::default)
         .map_err(|error| lsm::to_fatal(directory, error))?;
@@ -181,10 +182,7 @@ impl Writer {
         if !self.reserve.release_for_write() {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        // If a background flush has poisoned the database, reopen it. Nothing is lost, since every write is synced.
-        let is_healthy =
-            |(database, _): &(Database, _)| database.persist(PersistMode::Buffer).is_ok();
-        let (database, keyspace) = match self.database.take().filter(is_healthy) {
+        let (database, keyspace) = match self.database.take() {
             Some(open) => open,
             None => self.reopen()?,
         };
@@ -203,6 +201,15 @@ impl Writer {
         // A failed refill is retried before the next write.
         let _ = self.reserve.refill();
         Ok(())
+    }
+
+    /// Reopens the database once its journal has grown, which frees the space and memory of overwritten values.
+    fn trim(&mut self) {
+        if self.database.is_some() && lsm::needs_trim(&self.directory) {
+            self.database = None;
+            // After a failure, the next write reopens it.
+            self.database = self.reopen().ok();
+        }
     }
 
     fn reopen(&self) -> io::Result<(Database, Keyspace)> {
@@ -277,6 +284,7 @@ fn writer_loop(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<PutReque
             // The caller may have dropped its future.
             let _ = request.reply.send(result);
         }
+        writer.trim();
     }
 }
 
@@ -302,6 +310,30 @@ mod tests {
             let meta = MetaStore::open(&directory).expect("open again");
             assert_eq!(meta.get("vote").as_deref(), Some(&b"2"[..]));
             assert_eq!(meta.get("node").as_deref(), Some(&b""[..]));
+        });
+    }
+
+    #[test]
+    fn overwritten_values_do_not_accumulate() {
+        run_test(async {
+            let scratch = ScratchDir::new("meta-level");
+            let directory = scratch.join("meta");
+            let mut meta = MetaStore::open(&directory).expect("open");
+            meta.put("node", b"7".to_vec()).await.expect("put");
+            for round in 0..3 {
+                for vote in 0..=200 {
+                    meta.put("vote", vec![vote; 8000]).await.expect("put");
+                }
+                drop(meta);
+                let bytes = lsm::allocated_bytes(&directory).expect("a size");
+                assert!(
+                    bytes < 2 * limits::FJALL_OVERHEAD_BYTES_MAX,
+                    "{round}: {bytes}"
+                );
+                meta = MetaStore::open(&directory).expect("open again");
+                assert_eq!(meta.get("vote"), Some(vec![200; 8000]));
+                assert_eq!(meta.get("node").as_deref(), Some(&b"7"[..]));
+            }
         });
     }
 

@@ -5,6 +5,7 @@ mod backend;
 mod crash;
 mod descriptors;
 mod disk;
+mod grown_directory;
 mod host;
 mod kernel;
 mod open_files;

@@ -45,7 +45,7 @@ pub use skip::skip;
 pub use slow_shard::write_beside_a_slow_shard;
 pub use tcp_proxy::TcpProxy;
 pub use value::{Value, bulk, command, encode, error, field, format_reply, integer, ok};
-pub use volume::Volume;
+pub use volume::{Volume, allocated_bytes};
 
 use std::time::{Duration, Instant};
 

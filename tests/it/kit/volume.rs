@@ -1,8 +1,16 @@
-//! An ext4 file system on a loop device that a test can fill up or freeze.
+//! An ext4 file system on a loop device that a test can fill up or freeze, and the disk usage of a folder.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// The disk space of `path` and everything below it, as `du` counts it. Files may be deleted meanwhile.
+pub fn allocated_bytes(path: &Path) -> u64 {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let below: u64 = entries.map(|entry| allocated_bytes(&entry.path())).sum();
+    below + path.metadata().map_or(0, |file| file.blocks() * 512)
+}
 
 /// A mounted volume; unfrozen and unmounted when dropped. Drop it before the nodes that use it, because a process that
 /// writes to a frozen file system cannot be killed.

@@ -4,14 +4,13 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use fjall::Keyspace;
-
 use crate::base::error::Fatal;
 use crate::base::limits::DATABASES;
 use crate::base::slot::slot_of;
 use crate::base::tombstones::Tombstones;
 use crate::data::value::chunk::{EntryHead, Record};
 use crate::storage::checkpoint::database::CheckpointDb;
+use crate::storage::checkpoint::layer_pool::LayerKeyspace;
 use crate::storage::checkpoint::load::{corrupt_row, to_fatal};
 use crate::storage::checkpoint::merge::{LayerMerge, OldestLiveLayers, RowError, read_rows};
 use crate::storage::checkpoint::meta::CheckpointMeta;
@@ -29,7 +28,7 @@ const SLOTS_PER_PASS: u16 = 256;
 pub(super) struct LayerReader<'c> {
     checkpoint_db: &'c CheckpointDb,
     meta: &'c CheckpointMeta,
-    keyspaces: &'c [Keyspace],
+    keyspaces: &'c [LayerKeyspace],
     all_live: OldestLiveLayers,
 }
 
@@ -109,7 +108,7 @@ impl<'c> LayerReader<'c> {
     pub fn new(
         checkpoint_db: &'c CheckpointDb,
         meta: &'c CheckpointMeta,
-        keyspaces: &'c [Keyspace],
+        keyspaces: &'c [LayerKeyspace],
     ) -> Self {
         LayerReader {
             checkpoint_db,

@@ -59,9 +59,8 @@ impl OldNode {
         let checkpoint_db = self.store().checkpoint_db().clone();
         let previous = checkpoint_db.newest();
         let since = previous.as_ref().map(|meta| meta.origin.index);
-        let generation = previous.map_or(1, |meta| meta.generation + 1);
-        let (database, rows) = checkpoint_db.create_layer_keyspace(generation).unwrap();
-        let mut writer = SortedRunWriter::new(&rows, generation, since.is_none());
+        let (number, rows) = checkpoint_db.start_layer().unwrap();
+        let mut writer = SortedRunWriter::new(&rows, number, since.is_none());
         let mut out = Vec::new();
         chunk::start_chunk(&mut out);
         let database_mask = self.keyspace.start_snapshot(since, self.version);
@@ -83,7 +82,7 @@ impl OldNode {
         let assembled = checkpoint_db.assemble(&rows, origin, since, writer.complete().unwrap());
         let (mut meta, keyspaces) = assembled.unwrap();
         meta.is_verified = false;
-        checkpoint_db.publish(&database, (meta, keyspaces)).unwrap();
+        checkpoint_db.publish((meta, keyspaces)).unwrap();
     }
 
     fn restart(&mut self) -> Option<Damage> {

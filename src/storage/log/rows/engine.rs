@@ -4,9 +4,6 @@
 //! away. If that fails in the background, the database is *poisoned*: it rejects all further writes. So on a nearly
 //! full disk it is opened *paused*, that is, without background threads, until a purge has made most rows obsolete.
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -41,7 +38,7 @@ pub(super) struct FjallEngine {
 impl FjallEngine {
     /// Opens the database. It is paused if the disk may lack the space for background flushes and compactions. Blocks.
     pub(super) fn open(path: &Path) -> Result<FjallEngine, Fatal> {
-        let needed_bytes = allocated_bytes(path)
+        let needed_bytes = lsm::allocated_bytes(path)
             .unwrap_or(0)
             .min(FJALL_LOG_PAUSE_FREE_BYTES);
         if disk::free_bytes(path) < needed_bytes {
@@ -142,14 +139,4 @@ impl FjallEngine {
         self.state.insert(PURGED_KEY, purged)?;
         lsm::flush(&self.database, &self.state)
     }
-}
-
-/// The disk space of all files under `path`.
-fn allocated_bytes(path: &Path) -> io::Result<u64> {
-    let metadata = fs::metadata(path)?;
-    if !metadata.is_dir() {
-        return Ok(metadata.blocks() * 512);
-    }
-    let entries = fs::read_dir(path)?;
-    entries.map(|entry| allocated_bytes(&entry?.path())).sum()
 }

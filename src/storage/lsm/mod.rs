@@ -2,12 +2,15 @@
 //!
 //! fjall 3.1.13 creates its files one by one, including the version marker. If the process is killed during creation,
 //! fjall later mistakes the directory for a database of another release. It also panics on some corrupt length fields.
-//! This module works around both problems.
+//! This module works around both problems, and `overhead.rs` around files that fjall lets grow.
+
+mod overhead;
 
 use std::any::Any;
 use std::cell::RefCell;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -18,6 +21,8 @@ use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
 use crate::base::disk;
 use crate::base::error::{Fatal, find_os_error};
 use crate::rt;
+
+pub use overhead::{needs_trim, open_trimmed};
 
 /// Opens or creates the database in `path`. Blocks.
 ///
@@ -68,6 +73,16 @@ pub fn flush(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
         std::thread::sleep(Duration::from_millis(2));
     }
     Ok(())
+}
+
+/// The disk space of all files under `path`.
+pub fn allocated_bytes(path: &Path) -> io::Result<u64> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_dir() {
+        return Ok(metadata.blocks() * 512);
+    }
+    let entries = fs::read_dir(path)?;
+    entries.map(|entry| allocated_bytes(&entry?.path())).sum()
 }
 
 /// Returns the underlying OS error, if any, so that a shortage of space or descriptors can be recognized.
