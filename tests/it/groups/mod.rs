@@ -23,6 +23,7 @@
 //! - `aborts`: splits whose new group does not start.
 //! - `disasters`: forced recoveries, and groups that lose all their data.
 //! - `generations`: change feed positions and key versions across a forced recovery.
+//! - `year`: resource usage after a year of checkpoints, elections, backups and moves.
 
 mod aborts;
 mod bootstrap;
@@ -49,6 +50,7 @@ mod scope_transactions;
 mod split_checks;
 mod splits;
 mod unowned;
+mod year;
 
 use std::path::Path;
 use std::process::Command;
