@@ -47,6 +47,7 @@ mod dropped_writes;
 mod feature;
 mod handover;
 mod libraries;
+mod lowered_version;
 mod memory;
 mod move_records;
 mod moves;
@@ -156,7 +157,7 @@ pub struct Catalog {
     /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
     users: OnceLock<Arc<Users>>,
     previous_users: Option<Arc<Users>>,
-    /// The checkpoint encoding (all rows as one change) and its digest, computed lazily.
+    /// All rows as one change, and its digest, computed lazily.
     encoded: OnceLock<Vec<u8>>,
     digest: OnceLock<Digest>,
 }
@@ -198,8 +199,12 @@ impl Catalog {
     /// # Errors
     /// As [`Catalog::apply`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Catalog, String> {
-        let mut catalog = Catalog::default();
-        catalog.apply(bytes)?;
+        let (mut catalog, change) = (Catalog::default(), CatalogChange::from_bytes(bytes)?);
+        // Of two version rows, the first has the version in effect: see `lowered_version.rs`.
+        let in_effect = change.version().unwrap_or(version::FIRST);
+        catalog.apply_change(change)?;
+        version::check(in_effect)?;
+        catalog.version = catalog.version.max(in_effect);
         Ok(catalog)
     }
 
@@ -416,20 +421,17 @@ impl Catalog {
             .get_or_init(|| Digest::of_catalog(self.as_bytes()))
     }
 
-    /// The encoding stored in checkpoints. O(bytes of the catalog) on the first call.
+    /// All rows, encoded as one change. O(bytes of the catalog) on the first call.
     pub fn as_bytes(&self) -> &[u8] {
-        self.encoded.get_or_init(|| {
-            let row = |(table, name, value): (Table, &[u8], &[u8])| Row {
-                table,
-                name: name.to_vec(),
-                value: Some(value.to_vec()),
-            };
-            let change = CatalogChange {
-                only_if_uninitialized: false,
-                rows: self.rows_of_tables(|_| true).map(row).collect(),
-            };
-            change.to_bytes()
-        })
+        self.encoded
+            .get_or_init(|| self.encode_rows_after(CatalogChange::default()))
+    }
+
+    fn encode_rows_after(&self, mut change: CatalogChange) -> Vec<u8> {
+        let rows = self.rows_of_tables(|_| true);
+        let rows = rows.map(|(table, name, value)| Row::put(table, name, value.to_vec()));
+        change.rows.extend(rows);
+        change.to_bytes()
     }
 
     /// The value of a row.

@@ -89,7 +89,7 @@ impl Shard {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
         if self.id == 0 {
-            chunk::put_catalog(&mut chunk, self.catalog().as_bytes());
+            chunk::put_catalog(&mut chunk, &self.catalog().to_checkpoint_bytes());
             self.keyspace
                 .unconfirmed_pops
                 .write_cancellations(&mut chunk);

@@ -355,19 +355,29 @@ class Release:
             diverged.run("SAVE")
             self.pack("quarantined", servers, keys_of(client, 0))
 
-    def recovered(self) -> None:
-        """The survivor of a forced recovery, killed with a checkpoint and a log tail from after it."""
+    def recovered(self, is_held: bool) -> None:
+        """The survivor of a forced recovery, killed with a checkpoint and a log tail from after it. The tail has
+        writes whose results differ between versions 3 and 4. If `is_held`, version 4 starts in the tail."""
+        first = replace(self, is_held_at_version_3=is_held)
+        limit = ["--cluster-version-max", "3"] if is_held else []
         with ExitStack() as stack:
-            survivor, lost = self.start_cluster(stack, ["", ""])
-            self.write_to_slots(survivor.connect(), "a_")
+            survivor, lost = self.start_cluster(stack, ["--log-backend fjall" if is_held else "", ""], *limit)
+            first.write_to_slots(survivor.connect(), "a_")
             lost.kill()
-            survivor.recover()
+            survivor.recover(*limit)
             client = survivor.connect()
             client.run("SAVE")
+            workload.watch_over_a_flush(client, "a_")
+            if is_held:
+                client.run("CONFIG SET cluster-version-max 0")
+                wait_for("version 4", lambda: (survivor.directory / "version").read_text() == "4\n")
             self.write_to_slots(client, "b_")
+            client.call("RESTORE", "restored", "0", client.call("DUMP", "b_{0}j"))
+            workload.watch_over_a_flush(client, "b_")
             queries = [query(client, line) for line in CATALOG + VERSION_4_SETTINGS]
+            queries += [query(client, "EXISTS a_committed:flush")]
             queries += [*keys_of(client, 1), *keys_of(client, 0), query(client, "DEBUG DIGEST")]
-            self.pack("recovered", [survivor], queries)
+            self.pack("recovered-held" if is_held else "recovered", [survivor], queries)
 
     def split(self) -> None:
         """Nodes 0 and 1 are group 0, nodes 2 and 3 the group that split from it. The first of each
@@ -429,7 +439,7 @@ class Release:
                 lost.start("--join", servers[1].address)
                 lost.connect()
             servers[1].recover()
-            if self.recovery_lowers_version:  # The repair in docs/upgrading.md.
+            if self.recovery_lowers_version:  # A restarted leader logs version 4 again.
                 servers[1].connect().run("SAVE")
                 servers[1].stop()
                 servers[1].start()
@@ -652,7 +662,8 @@ def main() -> None:
             release.backups_of_groups()
             release.held()
             release.quarantined()
-            release.recovered()
+            release.recovered(is_held=False)
+            release.recovered(is_held=True)
         release.dumps_and_surface()
         release.cluster()
         for backend in ("segment", "fjall"):

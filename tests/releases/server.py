@@ -123,12 +123,12 @@ class Server:
         assert self.process
         self.process.send_signal(number)
 
-    def recover(self) -> None:
+    def recover(self, *args: str) -> None:
         """Restarts the node after a forced recovery."""
         self.stop()
         self.start("--cluster-recover", "--yes")
         assert self.process and self.process.wait(TIMEOUT_S) == 0
-        self.start()
+        self.start(*args)
 
     def stop(self) -> None:
         if self.process:

@@ -24,7 +24,6 @@
 //! A cluster member accepts clients without waiting for its whole log to be applied, because it may need a leader to
 //! learn which entries are committed. A standalone node first applies its whole log.
 
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -118,11 +117,8 @@ where
             Some(FeedWriter::start(&folder, feed_bytes, layout.shards).map_err(setup)?);
     }
     let loaded_checkpoint_index = Arc::<OnceLock<u64>>::default();
-    let (mut loads, store) = spawn_checkpoint_loader(
-        directory.join("checkpoint"),
-        layout,
-        loaded_checkpoint_index.clone(),
-    )?;
+    let (mut loads, store) =
+        spawn_checkpoint_loader(config.clone(), layout, loaded_checkpoint_index.clone())?;
     let mut store = Some(store);
     let mut threads = Vec::new();
     let meshes = create_mesh::<Message>(&doorbells).into_iter();
@@ -173,7 +169,7 @@ type CheckpointLoadChannels = (
 /// Loads the newest checkpoint in the background and sends each shard's part to its core. Sets
 /// `loaded_checkpoint_index` before any chunk channel closes.
 fn spawn_checkpoint_loader(
-    directory: PathBuf,
+    config: Config,
     layout: Layout,
     loaded_checkpoint_index: Arc<OnceLock<u64>>,
 ) -> Result<CheckpointLoadChannels, Fatal> {
@@ -186,9 +182,11 @@ fn spawn_checkpoint_loader(
     }
     let (done, store) = unbounded();
     let load = move || -> Result<Store, Fatal> {
-        let store = Store::open(&directory)?;
+        let store = Store::open(&config.dir().join("checkpoint"))?;
         #[cfg(not(feature = "sim"))]
         crate::node::raft_core::repair_checkpoint(&store)?;
+        #[cfg(not(feature = "sim"))]
+        crate::node::raft_core::restore_checkpoint_version(&config, &store)?;
         let logged_tenth = AtomicU64::new(0);
         let progress = |entries: u64, total: u64| {
             // Log progress every 10 %.

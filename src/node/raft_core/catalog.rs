@@ -178,6 +178,7 @@ impl CatalogProposer {
         supported: Option<u16>,
     ) -> Option<CatalogChange> {
         let version = supported.filter(|supported| *supported > catalog.version());
+        let version = version.map(|supported| catalog.next_version(supported));
         if !catalog.is_initialized() {
             return self.initial_change(version.unwrap_or(catalog.version()));
         }

@@ -29,7 +29,7 @@ use futures::stream::{self, Stream, StreamExt};
 use crate::base::limits::CHECKPOINT_STORE_RETRY_MS;
 use crate::raft::{Applier, CheckpointChunks, CheckpointMeta};
 use crate::rt;
-use crate::storage::checkpoint::{CheckpointPosition, Import};
+use crate::storage::checkpoint::{CheckpointPosition, Import, SnapshotReader};
 
 use super::state_machine::StateMachine;
 
@@ -192,6 +192,12 @@ impl StateMachine {
         self.backlog.wait_for_capacity().await
     }
 
+    async fn open_received_checkpoint(&self) -> io::Result<SnapshotReader> {
+        #[cfg(not(feature = "sim"))]
+        super::lowered_version::restore_received_version(self.store.clone()).await?;
+        self.store.snapshot_reader(self.shards)
+    }
+
     fn origin_of(&self, meta: &CheckpointMeta) -> CheckpointPosition {
         CheckpointPosition {
             term: meta.position.term,
@@ -250,7 +256,7 @@ impl StateMachine {
         import.finish().await?;
         *self.membership.borrow_mut() = meta.membership;
         let reader = loop {
-            match self.store.snapshot_reader(self.shards) {
+            match self.open_received_checkpoint().await {
                 Ok(reader) => break Arc::new(reader),
                 // The store has closed, because the disk filled up while the previous checkpoint was being removed.
                 Err(error) => {

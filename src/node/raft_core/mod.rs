@@ -26,6 +26,8 @@ mod growth;
 mod install;
 #[cfg(test)]
 mod lagging_tests;
+#[cfg(not(feature = "sim"))]
+mod lowered_version;
 mod memory;
 mod migration;
 mod outages;
@@ -49,6 +51,8 @@ pub use backups::BackupMode;
 pub use catalog::catalog_of_witness;
 #[cfg(not(feature = "sim"))]
 pub use discard::discard_if_never_written;
+#[cfg(not(feature = "sim"))]
+pub use lowered_version::restore_checkpoint_version;
 #[cfg(feature = "sim")]
 pub use recover::recover_with_storage;
 #[cfg(not(feature = "sim"))]

@@ -50,6 +50,8 @@ pub(super) struct CheckpointDb {
     database: Mutex<Option<OpenDatabase>>,
     /// See `Store::export_size_estimate`.
     pub export_bytes: AtomicU64,
+    /// See `Store::replace_catalog`.
+    pub replaced_catalog: Mutex<Option<(u64, Vec<u8>)>>,
     /// The newest generation in which a reader has found corruption; 0 if none.
     corrupt_generation: AtomicU64,
 }
@@ -73,6 +75,7 @@ impl CheckpointDb {
             newest: Mutex::default(),
             database: Mutex::default(),
             export_bytes: AtomicU64::new(0),
+            replaced_catalog: Mutex::default(),
             corrupt_generation: AtomicU64::new(0),
         };
         checkpoint_db.with_database(|_| ())?;

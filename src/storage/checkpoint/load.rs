@@ -10,7 +10,7 @@ use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_READ_BYTES;
 use crate::base::slot::{shard_of, slot_of, slots_of};
 use crate::data::value::DeserializeError;
-use crate::data::value::chunk::{Record, start_chunk};
+use crate::data::value::chunk::{Record, put_catalog, start_chunk};
 use crate::rt;
 use crate::storage::lsm;
 
@@ -226,7 +226,12 @@ impl Loader<'_> {
                 let read = reader.read(&row.key, &row.value, |record, bytes| {
                     let is_stale =
                         matches!(&record, Record::Entry(entry) if rows.is_packed_key_superseded(&row, entry.key));
-                    if !is_stale && self.count_record_and_check_needed(shard, &record) {
+                    if let Record::Catalog(_) = record
+                        && let Some((generation, catalog)) = &*self.checkpoint_db.replaced_catalog.lock()
+                        && *generation == self.meta.generation
+                    {
+                        put_catalog(&mut chunk, catalog);
+                    } else if !is_stale && self.count_record_and_check_needed(shard, &record) {
                         chunk.extend_from_slice(bytes);
                     }
                 });

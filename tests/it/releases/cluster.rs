@@ -36,11 +36,16 @@ impl FixtureCluster {
     }
 
     pub fn start(&mut self, nodes: &[usize]) {
+        self.start_with(nodes, &[]);
+    }
+
+    fn start_with(&mut self, nodes: &[usize], extra_args: &[&str]) {
         let count = self.fixture.expected.nodes.len();
         for &node in nodes {
             let address = &self.fixture.expected.nodes[node % count].address;
             let parts: Vec<&str> = address.split([':', '@']).collect();
             let mut args = self.fixture.settings(node % count);
+            args.extend(extra_args);
             if node == count {
                 args.extend(["--join", address]);
             } else {
@@ -138,22 +143,86 @@ fn an_earlier_releases_cluster_with_zones_and_a_witness_starts() {
     }
 }
 
-/// The checkpoint of release `a270b5b` says version 3, although the node ran at version 4.
+fn await_version(cluster: &Cluster, node: usize, version: u16) {
+    cluster.poll_until_some("the version", |cluster| {
+        (cluster.raft_number(node, "raft_cluster_version") == u64::from(version)).then_some(())
+    });
+}
+
+/// The checkpoints of release `a270b5b` say version 3. That is true only in `recovered-held`.
 #[test]
 fn a_node_that_an_earlier_release_recovered_reaches_the_newest_version_and_takes_members() {
     for release in &RELEASES[4..] {
-        let Some(mut nodes) = FixtureCluster::unpack(release, "recovered") else {
-            return;
-        };
-        for node in 0..2 {
-            nodes.start(&[node]);
-            nodes.verify(&[node]);
-            nodes.cluster.poll_until_some("the version", |cluster| {
-                let version = cluster.raft_number(node, "raft_cluster_version");
-                (version == u64::from(NEWEST)).then_some(())
-            });
+        for name in ["recovered", "recovered-held"] {
+            let Some(mut nodes) = FixtureCluster::unpack(release, name) else {
+                return;
+            };
+            // The second start finds the rise to the newest version in the log.
+            nodes.start(&[0]);
+            nodes.verify(&[0]);
+            await_version(&nodes.cluster, 0, NEWEST);
+            nodes.cluster.kill(0);
+            for node in 0..2 {
+                nodes.start(&[node]);
+                nodes.verify(&[node]);
+                await_version(&nodes.cluster, node, NEWEST);
+            }
+            assert!(nodes.cluster.raft_number(1, "raft_snapshots_taken") > 0);
         }
     }
+}
+
+/// No entry names version 4 again, so the new member can know it only from the checkpoint.
+#[test]
+fn a_recovered_node_that_stays_at_version_4_writes_that_version_to_its_checkpoints() {
+    let Some(mut nodes) = FixtureCluster::unpack("a270b5b", "recovered") else {
+        return;
+    };
+    let limit = ["--cluster-version-max", "4"];
+    nodes.start_with(&[0], &limit);
+    let mut client = nodes.connect(0);
+    let applied = nodes.cluster.raft_number(0, "raft_applied_index");
+    assert_eq!(client.run("SAVE"), ok());
+    nodes.cluster.poll_until_some("a purged log", |cluster| {
+        (cluster.raft_number(0, "raft_purged_index") >= applied).then_some(())
+    });
+    nodes.start_with(&[1], &limit);
+    nodes.verify(&[0, 1]);
+    await_version(&nodes.cluster, 1, 4);
+}
+
+#[test]
+fn a_node_recovered_at_version_3_replays_its_log_at_that_version_after_the_rise() {
+    let limit = ["--cluster-version-max", "3"];
+    let mut cluster = Cluster::on_loopback(2, &[]);
+    cluster.start(0, &limit);
+    cluster.start(1, &["--join", &cluster.address(0)]);
+    cluster.await_writable_voters(2);
+    cluster.kill(1);
+    cluster.stop(0);
+    let exit = cluster.run_to_exit(0, &["--cluster-recover", "--yes"]);
+    assert!(
+        exit.output.contains("is now a single-node"),
+        "{}",
+        exit.output
+    );
+    cluster.start(0, &limit);
+    assert_eq!(cluster.run_once_loaded(0, "SET flushed 1"), ok());
+    let mut client = cluster.connect(0);
+    for line in ["SAVE", "WATCH absent", "FLUSHDB", "MULTI"] {
+        assert_eq!(client.run(line), ok());
+    }
+    // This transaction commits only from version 4 on.
+    client.run("SET committed 1");
+    assert_eq!(client.run("EXEC"), Value::Nil);
+    assert_eq!(client.run("CONFIG SET cluster-version-max 0"), ok());
+    let file = cluster.directory(0).join("version");
+    cluster.poll_until_some("the saved version", |_| {
+        (std::fs::read_to_string(&file).ok()?.trim() == NEWEST.to_string()).then_some(())
+    });
+    cluster.kill(0);
+    cluster.start(0, &[]);
+    assert_eq!(cluster.run_once_loaded(0, "EXISTS committed"), integer(0));
 }
 
 #[test]
