@@ -14,6 +14,9 @@ const FLUSH_THRESHOLD_BYTES: isize = 32 * 1024;
 /// The bytes allocated by all threads, except for the thread-local counts that were not added yet.
 static ALLOCATED_BYTES: AtomicIsize = AtomicIsize::new(0);
 
+/// The local count of a thread that is ending. It exceeds the threshold, so each change is added at once.
+const THREAD_ENDING: isize = isize::MIN / 2;
+
 thread_local! {
     static UNFLUSHED_BYTES: Cell<isize> = const { Cell::new(0) };
 }
@@ -43,9 +46,19 @@ fn adjust_allocated(bytes: isize) {
         if sum.unsigned_abs() < FLUSH_THRESHOLD_BYTES as usize {
             return unflushed.set(sum);
         }
-        unflushed.set(0);
-        ALLOCATED_BYTES.fetch_add(sum, Relaxed);
+        if unflushed.get() == THREAD_ENDING {
+            ALLOCATED_BYTES.fetch_add(bytes, Relaxed);
+        } else {
+            unflushed.set(0);
+            ALLOCATED_BYTES.fetch_add(sum, Relaxed);
+        }
     });
+}
+
+/// Adds the calling thread's local count to the total, and likewise what the thread frees later. Call it once, as the
+/// thread ends. Otherwise each short thread, such as a backup's, would change the reported usage for good.
+pub(super) fn end_thread() {
+    ALLOCATED_BYTES.fetch_add(UNFLUSHED_BYTES.replace(THREAD_ENDING), Relaxed);
 }
 
 // Not inlined: link-time optimization would copy the counting into every allocation and destructor.
@@ -219,8 +232,12 @@ mod tests {
 
     use super::*;
 
+    /// Held by a test that changes [`ALLOCATED_BYTES`].
+    static COUNTER: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
     #[test]
     fn freed_memory_is_no_longer_counted() {
+        let _alone = COUNTER.lock();
         let allocator = CountingAllocator(System);
         let layout = Layout::from_size_align(1 << 30, 8).unwrap();
         let before = allocated_bytes().unwrap_or(0);
@@ -235,5 +252,22 @@ mod tests {
             allocator.dealloc(block, half);
         }
         assert!(allocated_bytes().unwrap_or(0) < before + (1 << 20));
+    }
+
+    #[test]
+    fn a_thread_that_ends_leaves_nothing_uncounted() {
+        struct FreedAtExit;
+        impl Drop for FreedAtExit {
+            fn drop(&mut self) {
+                adjust_allocated(-100);
+            }
+        }
+        thread_local!(static FREED_AT_EXIT: FreedAtExit = const { FreedAtExit });
+        let _alone = COUNTER.lock();
+        let before = ALLOCATED_BYTES.load(Relaxed);
+        let allocate = || FREED_AT_EXIT.with(|_| adjust_allocated(1000));
+        let thread = crate::rt::spawn_thread("short", allocate);
+        thread.unwrap().join().unwrap();
+        assert_eq!(ALLOCATED_BYTES.load(Relaxed) - before, 900);
     }
 }

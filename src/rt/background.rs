@@ -17,7 +17,7 @@ pub fn spawn_thread<T: Send + 'static>(
     let main: Box<dyn FnOnce() -> T + Send> = Box::new(main);
     Builder::new()
         .name(name.into())
-        .spawn(on_background_cpus(main))
+        .spawn(as_background_thread(main))
 }
 
 /// Like [`spawn_thread`], for a thread that borrows from its caller.
@@ -31,17 +31,19 @@ pub fn spawn_scoped_thread<'scope, T: Send + 'scope>(
 ) -> io::Result<ScopedJoinHandle<'scope, T>> {
     Builder::new()
         .name(name.into())
-        .spawn_scoped(scope, on_background_cpus(main))
+        .spawn_scoped(scope, as_background_thread(main))
 }
 
-/// The new thread moves itself, so that a core does not have to leave its CPU to start one.
-fn on_background_cpus<T>(main: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
+/// Wraps a thread's `main`. The new thread moves itself, so that a core does not have to leave its CPU to start one.
+fn as_background_thread<T>(main: impl FnOnce() -> T + Send) -> impl FnOnce() -> T + Send {
     let background = cpus::background_cpus();
     move || {
         if !background.is_empty() {
             // This fails only if all of those CPUs have been taken from the process.
             let _ = cpus::set_affinity(&background);
         }
-        main()
+        let result = main();
+        super::allocator::end_thread();
+        result
     }
 }
