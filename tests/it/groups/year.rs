@@ -28,7 +28,8 @@ const GROWTH_MAX: [(&str, u64); 5] = [
     ("bytes of the other files", 512 << 10),
     ("descriptors", 16),
     ("threads", 4),
-    ("bytes of memory", 1 << 20),
+    // Up to 0.9 MB has been measured over a year. Losing 6 KB each day exceeds this.
+    ("bytes of memory", 1536 << 10),
 ];
 
 type Usage = [u64; GROWTH_MAX.len()];
