@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::groups::{await_reply, expect_exit, run_tool};
-use crate::kit::{Cluster, Node, eventually, ok, program};
+use crate::kit::{Cluster, Node, eventually, field, ok, program};
 
 #[test]
 fn a_witness_passes_on_only_what_the_clusters_users_may_do() {
@@ -157,8 +157,11 @@ fn new_data_is_closed_to_other_users() {
         "--log-segment-size",
         "1mb",
     ];
+    let mut cluster_id = String::new();
     for name in ["volume", "new"] {
         let mut node = Node::start(path(name).as_ref(), &args);
+        let info = node.connect().run("INFO raft").text();
+        cluster_id = field(&info, "raft_cluster_id").unwrap().into();
         node.connect()
             .pipeline(&["SET k v", "ACL SETUSER alice on >p", "SAVE"])
             .unwrap();
@@ -181,7 +184,14 @@ fn new_data_is_closed_to_other_users() {
     let restore = run_tool(
         &Cluster::on_loopback(1, &[]),
         program(),
-        &["restore", &backups, "--dir", &restored],
+        &[
+            "restore",
+            &backups,
+            "--cluster",
+            &cluster_id,
+            "--dir",
+            &restored,
+        ],
     );
     expect_exit(&restore, 0, &[]);
     assert_eq!(readable_by_all(root.path()), [""; 0]);
