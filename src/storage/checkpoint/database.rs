@@ -254,7 +254,7 @@ impl CheckpointDb {
         let database = self.database.lock();
         database
             .as_ref()
-            .is_none_or(|open| open.pool.occupied().any(is_superseded))
+            .is_none_or(|open| open.pool.has_deleted() || open.pool.occupied().any(is_superseded))
     }
 
     pub fn dir(&self) -> &Path {
@@ -268,7 +268,16 @@ impl CheckpointDb {
 
     /// Deletes the rows of every layer that neither the manifest nor a reader references. Blocks.
     pub fn remove_unreferenced_layers(&self) -> io::Result<()> {
-        self.try_with_database(|open| open.pool.clear_unpinned())
+        self.try_with_database(|OpenDatabase { pool, database }| {
+            // This frees the space that a deletion needs.
+            pool.clear_unpinned()?;
+            let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
+            let live = Vec::from_iter(layers.iter().map(|layer| layer.number));
+            while pool.shrink(database, &live)? {
+                advance_seqno(database)?;
+            }
+            pool.clear_unpinned()
+        })
     }
 }
 

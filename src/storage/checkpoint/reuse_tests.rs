@@ -9,9 +9,11 @@ use futures::StreamExt;
 use crate::base::limits::CHECKPOINT_LAYERS_MAX;
 use crate::base::sync::block_on;
 
+use super::layer_pool::KEYSPACES_MAX;
 use super::layer_tests::{ALL_DATABASES_MASK, write_next_checkpoint};
 use super::tests::{
-    Model, file_stats, generate_model, load, start_checkpoint, write_checkpoint, write_model,
+    Model, crash_copy, file_stats, generate_model, load, start_checkpoint, write_checkpoint,
+    write_model,
 };
 use super::*;
 
@@ -110,4 +112,35 @@ fn a_stalled_reader_keeps_only_its_own_checkpoint_and_only_until_it_ends() {
     drop(stalled);
     await_checkpoints(1);
     assert!(load(&store, 2).unwrap().unwrap().1 == second);
+}
+
+#[test]
+fn any_number_of_readers_leaves_no_more_keyspaces_than_an_earlier_release_can_delete() {
+    let (dir, follower_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let store = Store::open(dir.path()).unwrap();
+    let readers = Vec::from_iter((1..KEYSPACES_MAX as u64 + 6).map(|index| {
+        write_checkpoint(&store, index, &short_keys(index, 20), 2);
+        (short_keys(index, 20), store.export().unwrap())
+    }));
+    block_on(store.wait_idle());
+    let crashed = tempfile::tempdir().unwrap();
+    let copy = (0..1000)
+        .find_map(|attempt| crash_copy(dir.path(), &crashed.path().join(attempt.to_string())));
+    let database = fjall::Database::builder(copy.unwrap()).open().unwrap();
+    // The manifest is listed too.
+    assert_eq!(database.list_keyspace_names().len(), KEYSPACES_MAX + 1);
+
+    let follower = Store::open(follower_dir.path()).unwrap();
+    for (model, export) in readers {
+        receive(&follower, export);
+        assert!(load(&follower, 2).unwrap().unwrap().1 == model);
+    }
+    let started = Instant::now();
+    while keyspace_ids(dir.path()).len() > FIXED_KEYSPACES + KEYSPACES_MAX {
+        assert!(started.elapsed().as_secs() < 60);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    drop(store);
+    let store = Store::open(dir.path()).unwrap();
+    assert!(load(&store, 2).unwrap().unwrap().1 == short_keys(KEYSPACES_MAX as u64 + 5, 20));
 }
