@@ -22,14 +22,13 @@ use crate::data::value::{Custom, CustomType};
 use crate::net::resp::{Args, Error, Protocol, Reply, Span};
 
 use super::context::{Context, Rng};
-use super::cross_group::carries_part;
 use super::families::keys::{RESTORE_IDS, write_restore_mutation};
 use super::mutation::{self, MutationHeader};
 use super::once::ONCE_ID;
 use super::script_calls::{AllowedKeys, RunNested, ScriptCallHandler};
 use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::{self, FAMILIES, SCRIPT_CALL_IDS};
-use super::transaction::{EXEC_ID, transaction_args};
+use super::transaction::{carries_transaction, transaction_args};
 
 /// Ids of the placeholders that carry a custom write and a custom read in the log.
 const WRITE_PLACEHOLDER_ID: u16 = 760;
@@ -245,7 +244,7 @@ pub fn unregistered_name(
 ) -> Option<String> {
     match spec.id {
         WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID => name_if_unregistered(bytes),
-        id if matches!(id, EXEC_ID | ONCE_ID) || carries_part(id) => {
+        id if carries_transaction(id) => {
             let transaction = transaction_args(spec, mutation::parse_args(bytes, header, spans)?)?;
             // A read changes nothing, unless a receipt stores its reply.
             let is_needed = |queued: &&[u8]| {

@@ -2,7 +2,7 @@
 
 use crate::command::golden::Fixture;
 use crate::command::golden::grammar::with_line_args;
-use crate::command::{by_id, encode_watched_keys, single_slot};
+use crate::command::{EXEC_ID, by_id, encode_watched_keys, single_slot};
 use crate::net::resp::OwnedArgs;
 
 use super::*;

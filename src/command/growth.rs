@@ -12,10 +12,13 @@ use crate::catalog::Catalog;
 use crate::data::keyspace::size_hint;
 use crate::net::resp::{Args, parse_int};
 
+use super::custom::is_placeholder;
 use super::families::{bitmap, bloom};
+use super::mutation;
 use super::script_stop::may_be_provisional;
 use super::spec::{Group, Spec};
-use super::table::table;
+use super::table::{by_id, table};
+use super::transaction::carries_transaction;
 
 /// What a command may allocate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,6 +177,26 @@ impl Growth {
     pub fn is_possible(spec: &Spec) -> bool {
         spec.group == Group::Scripting
             || matches!(ESTIMATES_BY_ID.get(usize::from(spec.id)), Some(Some(_)))
+    }
+
+    /// Like [`Growth::is_possible`], for an encoded command, which may carry a transaction.
+    #[inline]
+    pub fn may_be_in(command: &[u8]) -> bool {
+        mutation::parse_header(command).is_some_and(|header| {
+            carries_transaction(header.id)
+                || is_placeholder(header.id)
+                || by_id(header.id).is_some_and(Growth::is_possible)
+        })
+    }
+
+    /// Whether the estimate rests on the values that this node holds.
+    pub fn depends_on_values(self) -> bool {
+        match self {
+            Growth::Copies(count) => count > 0,
+            Growth::Filter { .. } => true,
+            Growth::Json { per_match, .. } => per_match > 0,
+            Growth::To(_) | Growth::Script(_) => false,
+        }
     }
 
     pub fn of(spec: &Spec, args: Args<'_>, catalog: &Catalog) -> Option<Growth> {

@@ -108,6 +108,12 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
+/// Whether the command `id` has [`transaction_args`].
+#[inline]
+pub(super) fn carries_transaction(id: u16) -> bool {
+    matches!(id, EXEC_ID | ONCE_ID) || cross_group::carries_part(id)
+}
+
 /// The arguments of the transaction that a command carries, laid out as those of `__exec`. `None` for a command other
 /// than `__exec`, `__once` and the steps that carry a part.
 #[inline]

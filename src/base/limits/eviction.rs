@@ -81,8 +81,12 @@ pub const RESERVATION_WORST_CASE_DIVISOR: u64 = 2048;
 pub const SIZE_HINT_BYTES_MIN: usize = 256;
 pub const SIZE_HINT_SLOTS: usize = 65_536;
 
-/// Requests for other groups may reserve 1/8 of `maxmemory`, since a node does not know how much room those have.
-pub const RESERVATION_FORWARDED_DIVISOR: u64 = 8;
+/// A follower does not estimate from its values if its last entry is older than this. It exceeds the time that a
+/// commit takes to reach a distant follower, which would otherwise run such requests one at a time.
+pub const RESERVATION_LAG_MS_MAX: u64 = 500;
+
+/// How long a node waits before it sends again what another group has had no room for.
+pub const RESERVATION_BACKOFF_MS: u64 = 1;
 
 /// A script reserves memory if a recent run has added at least this much beyond the size of its request. Ordinary
 /// scripts add less whenever a collection doubles.

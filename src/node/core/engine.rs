@@ -32,6 +32,7 @@ use crate::node::cluster::view::ClusterView;
 use crate::node::cluster::witness_users::SharedClusterUsers;
 use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
+use crate::node::order::reservations::Reservations;
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole};
@@ -51,7 +52,6 @@ use super::message::Message;
 use super::outbox::Outboxes;
 use super::overdue::OverdueRequests;
 use super::pop_tracker::Verdict;
-use super::reservations::Reservations;
 use super::scatter_gather::ScatterGather;
 use super::sentinel_clients::SentinelClients;
 use super::settle_pops::PopSettler;
@@ -255,6 +255,7 @@ fn attach_shared_state(raft: &RaftCore, shared: &SharedState) {
     }
     if let Some(groups) = &raft.groups {
         groups.node.attach_usage(shared.usage.clone());
+        (groups.server.reservations).attach(shared.reservations.clone(), shared.memory.clone());
         let holder = &groups.user_leases.holder;
         holder.attach(shared.user_lease.clone(), shared.cluster_users.clone());
         groups

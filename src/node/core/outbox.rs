@@ -27,6 +27,7 @@ use crate::net::resp::{Args, CommandCost, Error, Reply, encode_bulk, request_byt
 use crate::node::cluster::digests::{DigestSample, Listing};
 use crate::node::groups::events::EventKind;
 use crate::node::order::client_labels::ClientLabels;
+use crate::node::order::script_growth::ScriptGrowth;
 use crate::node::order::submission::Submission;
 use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
@@ -42,7 +43,6 @@ use super::monitors::Monitors;
 use super::pop_tracker::PopTracker;
 use super::routing_state::RoutingState;
 use super::scatter_gather::{CoreRequest, CoreResponse};
-use super::script_growth::ScriptGrowth;
 use super::shared::SharedState;
 
 /// The keyspace events that the change feed records.

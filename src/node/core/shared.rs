@@ -15,6 +15,7 @@ use crate::node::groups::usage::PartitioningStats;
 use crate::node::groups::user_leases::SharedUserLease;
 use crate::node::order::client_labels::ClientLabels;
 use crate::node::order::memory_usage::MemoryUsage;
+use crate::node::order::reservations::SharedReservations;
 use crate::node::script_watch::ScriptWatch;
 use crate::psync::HasReplicas;
 use crate::raft::SharedLease;
@@ -22,7 +23,6 @@ use crate::rt::Backend;
 use crate::shard::RouterLinks;
 
 use super::freshness::Freshness;
-use super::reservations::SharedReservations;
 use super::user_source::UserFile;
 
 /// Which cores have subscribers or tracking clients, whether there are Redis replicas, and other node-wide state.

@@ -235,6 +235,8 @@ impl Engine {
         let Some(groups) = raft.groups.clone() else {
             return;
         };
+        let other_members = self.status.degraded.other_data_members;
+        (groups.server.reservations).tick(self.memory_limit_bytes(), other_members);
         groups.tick(self.outbox.psync.views(0, self.now_ms).len());
         if let Some(routes) = groups.gossip.take_changed_routes() {
             for core in 0..self.layout.cores {

@@ -206,6 +206,7 @@ impl Engine {
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
                 self.publish_freshness(&sequencer);
+                (self.reservations).publish_applied_time(sequencer.last_stamp_ms());
                 did_work |= self.announce_progress();
                 break;
             };

@@ -21,7 +21,7 @@ use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::cluster::settle::SentCall;
 use crate::node::order::call_id::CallId;
-use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest};
+use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest, STATUS_NO_ROOM};
 use crate::raft::response::unsupported;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
@@ -33,6 +33,17 @@ use super::local_node::LocalNode;
 use super::parts::PendingParts;
 
 type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
+
+/// What a leader's response says beside the outcome.
+#[derive(Clone, Copy, Default)]
+enum Remark {
+    #[default]
+    None,
+    /// The commands have run, and this is the revision of the shared catalog.
+    Revision(u64),
+    /// See [`STATUS_NO_ROOM`].
+    NoRoom,
+}
 
 /// The forwarder's queues, and the tasks that do its I/O.
 pub struct Forwarding {
@@ -175,13 +186,13 @@ impl Forwarding {
         let response = self.send_call(&call, id);
         let forwarding = self.clone();
         rt::spawn(async move {
-            let (outcome, revision) = forwarding.await_outcome(&call, id, response).await;
+            let (outcome, remark) = forwarding.await_outcome(&call, id, response).await;
             // If the commands changed the shared catalog (settings, users, scripts), wait until the change reaches this
             // node: the client's next command, such as `AUTH`, may depend on it.
             if call.changes_shared_catalog && matches!(outcome, Outcome::Done(_)) {
-                let revision = match revision {
-                    Some(revision) => revision,
-                    None => forwarding.request_catalog_propagation().await.unwrap_or(0),
+                let revision = match remark {
+                    Remark::Revision(revision) => revision,
+                    _ => forwarding.request_catalog_propagation().await.unwrap_or(0),
                 };
                 let has_arrived = || forwarding.node.catalog().revision() >= revision;
                 if forwarding.node.group().has_quorum() {
@@ -191,15 +202,18 @@ impl Forwarding {
                         .await;
                 }
             }
-            let backoff_ms = forwarding.forwarder.borrow_mut().on_call_done(
-                call.id,
-                outcome,
-                &forwarding.node.map(),
-            );
+            let backoff_ms = {
+                let (mut forwarder, map) =
+                    (forwarding.forwarder.borrow_mut(), forwarding.node.map());
+                match (outcome, remark) {
+                    (Outcome::Refused, Remark::NoRoom) => forwarder.on_no_room(call.id, &map),
+                    (outcome, _) => forwarder.on_call_done(call.id, outcome, &map),
+                }
+            };
             forwarding.node.wake_event_loop();
             if let Some(backoff_ms) = backoff_ms {
                 rt::sleep(Duration::from_millis(backoff_ms)).await;
-                forwarding.forwarder.borrow_mut().end_lock_backoff(call.id);
+                forwarding.forwarder.borrow_mut().end_backoff(call.id);
                 forwarding.node.wake_event_loop();
             }
         });
@@ -236,20 +250,20 @@ impl Forwarding {
             let forwarder = self.forwarder.borrow();
             self.node
                 .rpc()
-                .encode_request(&forwarder.request(call.id), client_of, out);
+                .encode_request(&forwarder.request(call.id).divisible(), client_of, out);
         })
     }
 
-    /// Returns the outcome of `call` and, if it is from the leader's response, the revision of the shared catalog.
+    /// Returns the outcome of `call`, with a remark if it is from the leader's response.
     async fn await_outcome(
         self: &Rc<Self>,
         call: &GroupCall,
         id: Option<CallId>,
         mut response: ResponseFuture,
-    ) -> (Outcome<RemoteReplies>, Option<u64>) {
+    ) -> (Outcome<RemoteReplies>, Remark) {
         if let Some(id) = id {
-            let (revision, is_unsupported, has_responded) =
-                (Cell::new(None), Cell::new(false), Cell::new(false));
+            let (remark, is_unsupported, has_responded) =
+                (Cell::default(), Cell::new(false), Cell::new(false));
             let has_ended = Cell::new(false);
             let direct = async {
                 // The transport also rejects a request whose response is too large, after it has run.
@@ -263,8 +277,8 @@ impl Forwarding {
                 if is_unsupported.get() {
                     return Outcome::Refused;
                 }
-                let (outcome, changed) = self.on_response(call, response);
-                revision.set(changed);
+                let (outcome, remarked) = self.on_response(call, response);
+                remark.set(remarked);
                 outcome
             };
             let sent = SentCall {
@@ -290,7 +304,7 @@ impl Forwarding {
                         .borrow_mut()
                         .abandon_call(call.id, &map, now_ms);
                 }
-                return (outcome, revision.get());
+                return (outcome, remark.get());
             }
             self.forwarder.borrow_mut().clear_call_id(call.id);
             response = self.send_call(call, None);
@@ -298,14 +312,16 @@ impl Forwarding {
         self.on_response(call, response.await)
     }
 
-    /// Updates the group map from the leader's response. Returns the outcome and, if the commands have run, the revision
-    /// of the shared catalog.
+    /// Updates the group map from the leader's response, and decodes the rest.
     fn on_response(
         self: &Rc<Self>,
         call: &GroupCall,
         response: Result<Bytes, CallError>,
-    ) -> (Outcome<RemoteReplies>, Option<u64>) {
+    ) -> (Outcome<RemoteReplies>, Remark) {
         let (outcome, reports, revision) = match response {
+            Ok(response) if response.first() == Some(&STATUS_NO_ROOM) => {
+                return (Outcome::Refused, Remark::NoRoom);
+            }
             Ok(response) => {
                 decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
             }
@@ -322,7 +338,10 @@ impl Forwarding {
         if !reports.is_empty() {
             self.gossip.merge_reports(&reports);
         }
-        (outcome, has_run.then_some(revision))
+        match has_run {
+            true => (outcome, Remark::Revision(revision)),
+            false => (outcome, Remark::None),
+        }
     }
 
     /// Asks the other members who leads their group, after its leader has not responded to `call`. Otherwise the next

@@ -10,6 +10,9 @@
 //!
 //! A command that finds its slot locked is sent again after a backoff, which holds its connection like a call. No lock
 //! ends between two commands of a call, because the steps that unlock come first in it.
+//!
+//! A leader refuses a call whose writes may allocate more than it has room for (`reserve.rs`). The connections of those
+//! writes then back off too, and the next calls carry half as many of them. A call that passes allows twice its number.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -21,12 +24,12 @@ use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
     FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, LOCK_BACKOFF_DIVISOR, NO_QUORUM_MS_MIN,
-    OVERDUE_BACKLOG_MS, OVERDUE_FORWARD_TIMEOUT_MS,
+    OVERDUE_BACKLOG_MS, OVERDUE_FORWARD_TIMEOUT_MS, RESERVATION_BACKOFF_MS,
 };
 use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
 use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY};
-use crate::command::mutation;
+use crate::command::{Growth, mutation};
 use crate::net::resp::{Failure, encode_error, into_result};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::call_id::CallId;
@@ -131,8 +134,8 @@ pub struct Forwarder {
     map_version: u64,
     sender: Sender<CallTarget, QueuedCommand>,
     next_sequence: u64,
-    /// The connections that wait for a lock in a group, each with the id of the call that has found it.
-    lock_backoffs: BTreeMap<(u16, ConnectionId), u64>,
+    /// The connections that wait for a lock or for memory in a group, each with the id of the call that has found that.
+    backoffs: BTreeMap<(u16, ConnectionId), u64>,
     /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
     replies: Vec<ForwardedCommandReply>,
@@ -152,6 +155,10 @@ struct GroupQueue {
     must_find_leader: bool,
     /// When a command last timed out, unless the group has responded since.
     timed_out_ms: Option<u64>,
+    /// The most [growing](QueuedCommand::may_grow) writes in a call, once the group has had no room for one.
+    growing_max: Option<usize>,
+    /// The group has had no room for the last call with growing writes.
+    lacks_room: bool,
 }
 
 struct QueuedCommand {
@@ -168,19 +175,23 @@ struct CallTarget {
     leader: u64,
     /// The call is of the kind [`CallKind::Reads`].
     is_read_only: bool,
+    /// The most growing writes that the call could take.
+    growing_max: Option<usize>,
 }
 
 /// Whose commands a call carries. Holds the connections that have a write in the queue.
 #[derive(Clone, Copy)]
 enum CallKind<'c> {
     Writes(&'c Connections),
+    /// Like `Writes`, up to each connection's first growing write. A lack of memory does not hold up such a call.
+    PlainWrites(&'c Connections),
     Reads(&'c Connections),
 }
 
 impl CallKind<'_> {
     fn includes(self, caller: &Caller) -> bool {
         match self {
-            CallKind::Writes(writing) => writing.contains(caller),
+            CallKind::Writes(writing) | CallKind::PlainWrites(writing) => writing.contains(caller),
             CallKind::Reads(writing) => !writing.contains(caller),
         }
     }
@@ -242,6 +253,12 @@ impl QueuedCommand {
     /// Whether the command changes settings, users or scripts. A call has only such commands, or none.
     fn changes_shared_catalog(&self) -> bool {
         self.forwarded_command.placement == Placement::FirstGroup
+    }
+
+    /// Whether the command is a write that may allocate much more than its size.
+    fn may_grow(&self) -> bool {
+        let forwarded = &self.forwarded_command;
+        !forwarded.caller.is_read && Growth::may_be_in(&forwarded.command)
     }
 
     fn has_timed_out(&self, timeout: NoQuorumTimeout, now_ms: u64) -> bool {
@@ -398,7 +415,9 @@ impl Forwarder {
                 .iter()
                 .map(|item| &item.forwarded_command.caller);
             let writing = Connections::of(callers.filter(|caller| !caller.is_read));
-            for kind in [CallKind::Writes(&writing), CallKind::Reads(&writing)] {
+            let plain = queue.lacks_room.then_some(CallKind::PlainWrites(&writing));
+            let usual = [CallKind::Writes(&writing), CallKind::Reads(&writing)];
+            for kind in plain.into_iter().chain(usual) {
                 while let Some(call) = self.take_call(queue, (*id, map), (&leader, kind), now_ms) {
                     calls.push(call);
                 }
@@ -440,22 +459,31 @@ impl Forwarder {
         if alike.count() >= FORWARD_RPCS_IN_FLIGHT_MAX {
             return None;
         }
+        let growing_max = match kind {
+            CallKind::PlainWrites(_) => Some(0),
+            CallKind::Writes(_) | CallKind::Reads(_) => queue.growing_max,
+        };
         let mut call = Call::new(CallTarget {
             group,
             slots,
             leader: leader.0,
             is_read_only,
+            growing_max,
         });
+        let (mut growing_left, mut postponed) = (growing_max, HashSet::new());
         let (mut held, mut changes_shared_catalog) = (Vec::new(), None);
         while let Some(item) = queue.items.pop_front() {
             let ForwardedCommand {
                 caller, command, ..
             } = &item.forwarded_command;
+            let growing_left = growing_left.as_mut().filter(|_| item.may_grow());
+            if growing_left == Some(&mut 0) {
+                postponed.insert(connection(caller));
+            }
             if !is_wanted(&item)
+                || !postponed.is_empty() && postponed.contains(&connection(caller))
                 || busy.iter().any(|call| call.has_connection(caller))
-                || self
-                    .lock_backoffs
-                    .contains_key(&(group, connection(caller)))
+                || self.backoffs.contains_key(&(group, connection(caller)))
             {
                 held.push(item);
                 continue;
@@ -478,6 +506,7 @@ impl Forwarder {
                 queue.items.push_front(item);
                 break;
             }
+            growing_left.into_iter().for_each(|left| *left -= 1);
             call.push(item);
         }
         held.into_iter()
@@ -516,7 +545,7 @@ impl Forwarder {
     }
 
     /// Handles the outcome of a call, unless the call has already timed out. If it has found locks, returns the delay in
-    /// ms after which [`Forwarder::end_lock_backoff`] must be called.
+    /// ms after which [`Forwarder::end_backoff`] must be called.
     pub fn on_call_done(
         &mut self,
         id: u64,
@@ -524,6 +553,24 @@ impl Forwarder {
         map: &GroupMap,
     ) -> Option<u64> {
         self.finish_call(id, outcome, map, |_, _| true)
+    }
+
+    /// Like [`Forwarder::on_call_done`], for a call that its leader has had no room for.
+    pub fn on_no_room(&mut self, id: u64, map: &GroupMap) -> Option<u64> {
+        let mut items = Vec::new();
+        let (target, _) =
+            (self.sender).finish(id, Outcome::Refused, |_, item, _| items.push(item))?;
+        let growing = Vec::from_iter(items.iter().filter(|item| item.may_grow()));
+        let queue = self.queues.entry(target.group).or_default();
+        queue.growing_max = Some((growing.len() / 2).max(1));
+        (queue.lacks_room, queue.backoff_ms, queue.timed_out_ms) = (true, 0, None);
+        let connections = growing
+            .iter()
+            .map(|item| connection(&item.forwarded_command.caller));
+        (self.backoffs).extend(connections.map(|one| ((target.group, one), id)));
+        self.requeue(items, map);
+        self.schedule_poll();
+        Some(RESERVATION_BACKOFF_MS)
     }
 
     /// Gives up a call whose connection has not failed. Its response may be large and still arriving, so a read that
@@ -545,7 +592,9 @@ impl Forwarder {
         may_retry: impl Fn(&CallTarget, &QueuedCommand) -> bool,
     ) -> Option<u64> {
         let (mut retries, mut locked, mut has_timed_out) = (Vec::new(), Vec::new(), false);
+        let mut growing_count = 0;
         let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
+            growing_count += usize::from(target.growing_max.is_some() && item.may_grow());
             let caller = item.forwarded_command.caller;
             match result {
                 ItemResult::Replied {
@@ -580,6 +629,10 @@ impl Forwarder {
         // If the group has declined a slot that the map still assigns to it, the map is outdated.
         let mut declined = retries.iter().map(|item| item.queue(map));
         let queue = self.queues.entry(group).or_default();
+        if has_replied && growing_count > 0 {
+            queue.lacks_room = false;
+            queue.growing_max = queue.growing_max.max(Some(2 * growing_count));
+        }
         if has_replied || has_timed_out {
             queue.timed_out_ms = (!has_replied).then_some(self.last_tick_ms);
         }
@@ -612,15 +665,15 @@ impl Forwarder {
         }
         let hold =
             |item: &QueuedCommand| ((group, connection(&item.forwarded_command.caller)), call);
-        self.lock_backoffs.extend(locked.iter().map(hold));
+        self.backoffs.extend(locked.iter().map(hold));
         locked
             .iter()
             .map(|item| item.lock_backoff_ms(self.last_tick_ms))
             .min()
     }
 
-    pub fn end_lock_backoff(&mut self, call: u64) {
-        self.lock_backoffs.retain(|_, found_by| *found_by != call);
+    pub fn end_backoff(&mut self, call: u64) {
+        self.backoffs.retain(|_, found_by| *found_by != call);
         self.schedule_poll();
     }
 

@@ -11,6 +11,7 @@ use crate::base::limits::{
 use crate::base::slot::{Placement, SlotRange};
 use crate::base::slot_owners::{Claim, SlotOwners};
 use crate::base::slot_set::SlotSet;
+use crate::command::{by_name, mutation};
 use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::tests::group_led_by;
 use crate::node::cluster::group_map::{GroupMap, LocalPause};
@@ -46,17 +47,39 @@ impl Harness {
     /// Queues a fake command. Lower-case text is a read, upper-case text a write. An empty command requests a `MOVED`
     /// reply.
     fn push(&mut self, client: u64, slot: u16, command: &str) {
+        let is_read = command.starts_with(char::is_lowercase);
+        self.push_encoded(client, slot, command.into(), is_read);
+    }
+
+    /// Queues a write that may allocate much, for slot 200.
+    fn push_growing(&mut self, client: u64) {
+        let mut command = Vec::new();
+        mutation::write_slices(&mut command, by_name(b"copy").unwrap().id, 200, 0, &[]);
+        self.push_encoded(client, 200, command, false);
+    }
+
+    /// Takes the next calls, each with its id and its number of commands.
+    fn take_call_sizes(&mut self) -> (Vec<u64>, Vec<u8>) {
+        let ids = self.take_calls().0;
+        let sizes = ids
+            .iter()
+            .map(|id| self.forwarder.request(*id).to_bytes()[1]);
+        let sizes = sizes.collect();
+        (ids, sizes)
+    }
+
+    fn push_encoded(&mut self, client: u64, slot: u16, command: Vec<u8>, is_read: bool) {
         let forward = ForwardedCommand {
             caller: Caller {
                 client,
                 seq: 0,
                 core: 0,
-                is_read: command.starts_with(char::is_lowercase),
+                is_read,
                 path: CallerPath::Ordered,
                 protocol: Protocol::Resp2,
             },
             placement: Placement::Slot(slot),
-            command: command.into(),
+            command,
             durability: Durability::High,
             returned_by_group: self.returned_by_group,
         };
@@ -182,6 +205,33 @@ fn forwarded_call_in_flight_blocks_only_the_connections_with_commands_in_it() {
         .forwarder
         .on_call_done(first[0], Outcome::Refused, &harness.map);
     assert_eq!(harness.take_calls().1, ["100:AB"]);
+}
+
+#[test]
+fn lack_of_room_shrinks_the_calls_and_holds_up_only_the_growing_writes() {
+    let mut harness = Harness::new();
+    (0..8).for_each(|_| harness.push_growing(1));
+    harness.push(2, 200, "A");
+    let (refused, sizes) = harness.take_call_sizes();
+    assert_eq!(sizes, [9]);
+    assert!(
+        harness
+            .forwarder
+            .on_no_room(refused[0], &harness.map)
+            .is_some()
+    );
+    harness.forwarder.end_backoff(refused[0]);
+    let (refused, sizes) = harness.take_call_sizes();
+    assert_eq!(sizes, [1, 4]);
+    harness.forwarder.on_no_room(refused[1], &harness.map);
+    assert!(harness.take_calls().0.is_empty());
+    harness.forwarder.end_backoff(refused[1]);
+    for count in [2, 4, 2] {
+        let (ids, sizes) = harness.take_call_sizes();
+        assert_eq!(sizes, [count]);
+        harness.complete_call(ids[0], &vec![":1"; count.into()]);
+    }
+    assert_eq!(harness.take_replies().len(), 8);
 }
 
 #[test]

@@ -12,7 +12,7 @@
 //! | `gossip`, `caller` | keep the *group map* (each group's slots, leader and members) current |
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
-//! | `serve` | runs the commands that nodes of other groups forward to this group |
+//! | `serve`, `reserve` | run the commands that nodes of other groups forward to this group, within `maxmemory` |
 //! | `fan_out`, `waits`, `parts` | run keyspace-wide and blocking commands as parts, under `keyspace-scope cluster` |
 //! | `transactions` | runs commands and transactions over several slots atomically, under the same setting |
 //! | `cuts` | takes a checkpoint of each group at one instant, for backups |
@@ -76,6 +76,7 @@ pub mod moves;
 #[cfg(test)]
 mod order_model_tests;
 mod parts;
+mod reserve;
 mod serve;
 mod splits;
 pub mod survey;

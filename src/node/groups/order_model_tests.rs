@@ -1,6 +1,6 @@
 //! A randomized test of a connection's order on a node of a partitioned cluster. The clients' state, the rules of
 //! `shard/connection_order.rs` and the forwarder are real; the two groups' logs are a model. Slots are paused, resumed,
-//! locked and handed over, and calls are refused, lose their responses and time out.
+//! locked and handed over, and calls are refused, find no room, lose their responses and time out.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -175,7 +175,8 @@ impl Model {
     fn forward(&mut self, id: usize, returned_by_group: Option<Handback>) {
         let Request { caller, slot, .. } = self.requests[id];
         let mut command = Vec::new();
-        let name = by_name(if caller.is_read { b"get" } else { b"del" }).unwrap();
+        let write = ["del", "copy"][id % 2];
+        let name = by_name(if caller.is_read { "get" } else { write }.as_bytes()).unwrap();
         mutation::write_slices(&mut command, name.id, slot, 0, &[&id.to_le_bytes()]);
         self.forwards.push_back(ForwardedCommand {
             caller,
@@ -285,7 +286,10 @@ impl Model {
         if !self.responses.is_empty() {
             let index = self.random_below(self.responses.len());
             let (call, outcome) = self.responses.swap_remove(index);
-            let backoff = self.forwarder.on_call_done(call, outcome, &self.map);
+            let backoff = match outcome {
+                Outcome::Refused if call % 2 == 0 => self.forwarder.on_no_room(call, &self.map),
+                outcome => self.forwarder.on_call_done(call, outcome, &self.map),
+            };
             self.lock_backoffs.extend(backoff.map(|_| call));
         }
     }
@@ -394,7 +398,7 @@ impl Model {
             29 => self
                 .lock_backoffs
                 .drain(..)
-                .for_each(|call| self.forwarder.end_lock_backoff(call)),
+                .for_each(|call| self.forwarder.end_backoff(call)),
             30 => {
                 self.now_ms += if self.random_below(12) == 0 {
                     20_000

@@ -6,7 +6,7 @@
 //!
 //! | type | field |
 //! |---|---|
-//! | u8 | status. 0: executed; 1: rejected; 2: outcome unknown; 3: rejected, and only an error text follows |
+//! | u8 | status. 0: executed; 1: rejected; 2: outcome unknown; 3: rejected, and only an error text follows; 4: rejected for lack of memory (`reserve.rs`) |
 //! | u64 | the revision of the shared catalog (settings, users, scripts) if the commands changed it, otherwise 0 |
 //! | u32, bytes | length of the group map, and the map; empty unless the sender's map is evidently outdated |
 //! | remaining bytes | the commands' replies, in the format that `order::remote` describes |
@@ -29,13 +29,15 @@ use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{
-    REQUEST_FLAG_ALL_VOTERS, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies, rewrite_request,
+    REQUEST_FLAG_ALL_VOTERS, STATUS_NO_ROOM, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies,
+    rewrite_request,
 };
 use crate::raft::response::OK;
 
 use super::gossip::Gossip;
 use super::local_node::{LocalNode, ok_response};
 use super::mirror::CatalogMirror;
+use super::reserve::{CallReservation, CallReservations, NoRoom};
 use super::transactions::Locks;
 
 pub struct ForwardedCommandServer {
@@ -43,6 +45,7 @@ pub struct ForwardedCommandServer {
     gossip: Rc<Gossip>,
     locks: Rc<Locks>,
     mirror: Rc<CatalogMirror>,
+    pub reservations: Rc<CallReservations>,
 }
 
 impl ForwardedCommandServer {
@@ -57,6 +60,7 @@ impl ForwardedCommandServer {
             gossip: gossip.clone(),
             locks: locks.clone(),
             mirror: mirror.clone(),
+            reservations: CallReservations::new(node),
         })
     }
 
@@ -84,6 +88,13 @@ impl ForwardedCommandServer {
             .locks
             .admit_locks(commands.clone(), sender)
             .and_then(|request| self.check_admission(request));
+        let reservation = match request.as_ref().map(|one| self.reservations.reserve(one)) {
+            Some(Err(NoRoom)) => {
+                return Box::pin(ready(self.build_response(STATUS_NO_ROOM, 0, false, &[])));
+            }
+            Some(Ok(reservation)) => reservation,
+            None => None,
+        };
         let Some(served) =
             request.and_then(|one| self.node.rpc().sequencer.submit_proxied_request(one, id))
         else {
@@ -95,6 +106,7 @@ impl ForwardedCommandServer {
                 Some(Ok(None)) => return self.build_response(STATUS_REFUSED, 0, true, &[]),
                 Some(Err(_)) | None => return self.build_response(STATUS_UNKNOWN, 0, false, &[]),
             };
+            reservation.into_iter().for_each(CallReservation::end);
             let revision = match is_shared {
                 0 => 0,
                 _ => self.mirror.propagate_catalog().await,

@@ -33,6 +33,8 @@ mod queue;
 pub mod read_index;
 pub mod remote;
 pub mod renewals;
+pub mod reservations;
+pub mod script_growth;
 pub mod sender;
 pub mod sequencer;
 pub mod submission;

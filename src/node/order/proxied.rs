@@ -33,8 +33,8 @@ use super::outcomes::{CallOutcome, CallOutcomes};
 use super::proxy::ProxyReplies;
 use super::remote::{
     COMMAND_FLAG_LOGGED_READ, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS,
-    REQUEST_FLAG_CLIENT_TABLE, REQUEST_FLAG_FSYNC, REQUEST_FLAG_TAG_ERRORS, durability_flags,
-    encode_reply,
+    REQUEST_FLAG_CLIENT_TABLE, REQUEST_FLAG_DIVISIBLE, REQUEST_FLAG_FSYNC, REQUEST_FLAG_TAG_ERRORS,
+    durability_flags, encode_reply,
 };
 use super::sequencer::Sequencer;
 use super::submission::Submission;
@@ -374,7 +374,7 @@ fn decode_submission(
 ) -> Option<(Submission, Box<[u8]>)> {
     let mut flags = request.read_u8()?;
     let has_table = flags & REQUEST_FLAG_CLIENT_TABLE != 0;
-    flags &= !REQUEST_FLAG_CLIENT_TABLE;
+    flags &= !(REQUEST_FLAG_CLIENT_TABLE | REQUEST_FLAG_DIVISIBLE);
     let count = request.read_u32()? as usize;
     if count == 0 || count > request.len() {
         return None;

@@ -5,7 +5,7 @@
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
-//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter; 4: tag the errors; 8: a client table follows |
+//! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter; 4: tag the errors; 8: a client table follows; 16: the sender knows [`STATUS_NO_ROOM`] |
 //! | 4 | the number of commands |
 //! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3; 4: log this read |
 //! | 4 | length of the encoded writes in bytes |
@@ -42,6 +42,7 @@ pub const REQUEST_FLAG_FSYNC: u8 = 1;
 pub const REQUEST_FLAG_ALL_VOTERS: u8 = 2;
 pub const REQUEST_FLAG_TAG_ERRORS: u8 = 4;
 pub const REQUEST_FLAG_CLIENT_TABLE: u8 = 8;
+pub const REQUEST_FLAG_DIVISIBLE: u8 = 16;
 
 /// The tag of an error that is its command's result.
 const TAG_RESULT: u8 = b'E';
@@ -54,6 +55,8 @@ pub const COMMAND_FLAG_LOGGED_READ: u8 = 4;
 pub const STATUS_REFUSED: u8 = 1;
 /// The status byte of a response for [`Outcome::Unknown`].
 pub const STATUS_UNKNOWN: u8 = 2;
+/// Like [`STATUS_REFUSED`], because the leader cannot reserve the memory that the writes may allocate.
+pub const STATUS_NO_ROOM: u8 = 4;
 
 /// The outcome of an RPC that carries commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +120,12 @@ impl<'a> RemoteRequest<'a> {
     /// Makes the writes at least this durable.
     pub fn raise_durability(&mut self, level: Durability) {
         self.flags |= durability_flags(level);
+    }
+
+    /// Tells the leader that the commands are sent again in smaller calls after [`STATUS_NO_ROOM`].
+    pub fn divisible(mut self) -> Self {
+        self.flags |= REQUEST_FLAG_DIVISIBLE;
+        self
     }
 
     /// Adds a command that was encoded by `command::mutation`.

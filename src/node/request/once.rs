@@ -70,7 +70,7 @@ pub(super) fn run_once(
     if let Err(flow) = engine.admit_slow_path(client, &ONCE_SPEC, wrapped.args()) {
         return flow;
     }
-    if !reserve_memory(engine, client, Request { id, spec, args }, is_local) {
+    if is_local && !reserve_memory(engine, client, Request { id, spec, args }) {
         return Flow::Retry;
     }
     let submission = Submission {

@@ -20,7 +20,6 @@ use crate::node::order::submission::internal_caller;
 use crate::shard::connection_order::WriteOrder;
 use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
-use super::reserve::reserve_memory;
 use super::scope::{answers_for_other_groups, has_cluster_scope};
 
 impl Engine {
@@ -142,7 +141,6 @@ impl Engine {
         if self.must_wait_to_forward(client, target)
             || spec.group == Group::Scripting
                 && !self.count_subscribers(client, id, Scripts::Single(spec, args))
-            || !reserve_memory(self, client, request, false)
         {
             return Flow::Retry;
         }

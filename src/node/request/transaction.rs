@@ -291,7 +291,7 @@ impl Engine {
         }
         let is_local = self.runs_in_local_group(target);
         if !self.count_subscribers(client, id, Scripts::InTransaction(&transaction))
-            || !reserve_memory_for_transaction(self, client, id, &transaction, is_local)
+            || is_local && !reserve_memory_for_transaction(self, client, id, &transaction)
         {
             client.session.transaction = Some(transaction);
             return Flow::Retry;

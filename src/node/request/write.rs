@@ -43,7 +43,7 @@ impl Engine {
         };
         if spec.group == Group::Scripting
             && !self.count_subscribers(client, id, Scripts::Single(spec, args))
-            || !reserve_memory(self, client, request, true)
+            || !reserve_memory(self, client, request)
         {
             return Flow::Retry;
         }

@@ -28,8 +28,18 @@ fn count_accepted(connect: impl Fn() -> Connection, request: &str) -> usize {
 }
 
 /// Like [`count_accepted`], after the lines of `setup` have run for each client's key.
-fn count_accepted_after(connect: impl Fn() -> Connection, setup: &[&str], request: &str) -> usize {
-    let mut control = connect();
+fn count_accepted_after(
+    connect: impl Fn() -> Connection,
+    setup: &[String],
+    request: &str,
+) -> usize {
+    reset(&mut connect(), setup);
+    let mut clients = Vec::from_iter((0..CLIENTS).map(|_| connect()));
+    send_to_each(&mut clients, request);
+    count_accepted_replies(clients, request)
+}
+
+fn reset(control: &mut Connection, setup: &[String]) {
     assert_eq!(control.run("FLUSHALL SYNC"), ok());
     eventually("memory is free", || {
         !control.run("SETRANGE source 13000000 a").is_error("")
@@ -40,13 +50,18 @@ fn count_accepted_after(connect: impl Fn() -> Connection, setup: &[&str], reques
             assert!(!reply.is_error(""), "{reply:?}");
         }
     }
-    let mut clients = Vec::from_iter((0..CLIENTS).map(|_| connect()));
+}
+
+fn send_to_each(clients: &mut [Connection], request: &str) {
     for (index, client) in clients.iter_mut().enumerate() {
         let lines = request.replace('@', &format!("key:{index}"));
         let words = |line| command(&Vec::from_iter(str::split(line, ' ')));
         let bytes = Vec::from_iter(lines.split(", ").flat_map(words));
         client.send(&bytes).unwrap();
     }
+}
+
+fn count_accepted_replies(clients: Vec<Connection>, request: &str) -> usize {
     let accepted = clients.into_iter().filter_map(|mut client| {
         let replies = Vec::from_iter(request.split(", ").map(|_| client.reply().unwrap()));
         let of_exec = replies.iter().flat_map(|reply| match reply {
@@ -77,8 +92,8 @@ fn concurrent_requests_for_large_values_stop_at_maxmemory() {
     }
 }
 
-#[test]
-fn concurrent_requests_that_multiply_stored_values_stop_at_maxmemory() {
+/// Requests that turn a small value into one of about 13 MB, each after the lines that create that value.
+fn multiplying_requests() -> Vec<(Vec<String>, String)> {
     let items =
         |range: std::ops::Range<u32>| Vec::from_iter(range.map(|n| n.to_string())).join(" ");
     let (reserve, fill) = (
@@ -112,10 +127,16 @@ fn concurrent_requests_that_multiply_stored_values_stop_at_maxmemory() {
         (&[&arrays], format!("JSON.ARRAPPEND @ $[*] {text}")),
         (&[], format!("{numbers}, JSON.SET @ $[*] {text}")),
     ];
+    let owned = |setup: &[&str]| Vec::from_iter(setup.iter().map(|line| line.to_string()));
+    Vec::from_iter(cases.map(|(setup, request)| (owned(setup), request)))
+}
+
+#[test]
+fn concurrent_requests_that_multiply_stored_values_stop_at_maxmemory() {
     for cores in [1, 4] {
         let server = Server::with_cores(cores, &["--maxmemory", "64mb"]);
         let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-        for (setup, request) in &cases {
+        for (setup, request) in &multiplying_requests() {
             let count = count_accepted_after(connect, setup, request);
             assert!((1..=6).contains(&count), "{request:.60}: {count}");
         }
@@ -181,17 +202,116 @@ fn concurrent_custom_commands_stop_at_an_embedded_nodes_maxmemory() {
     assert_eq!(node.stop().wait(), Ok(()));
 }
 
+/// Two groups with 64 MB each. Returns a node outside the group of the tag `{a}`, and one inside.
+fn outside_and_inside() -> (Cluster, usize, usize) {
+    let mut cluster = Cluster::on_loopback(2, &["--maxmemory", "64mb", "--cores", "2"]);
+    let [low, high] = two_groups(&mut cluster);
+    let scope = "CONFIG SET keyspace-scope cluster";
+    assert_eq!(cluster.connect(low).run(scope), ok());
+    (cluster, low, high)
+}
+
 #[test]
 fn requests_for_another_group_stop_at_its_maxmemory() {
-    let mut cluster = Cluster::on_loopback(2, &["--maxmemory", "64mb"]);
-    let [low, high] = two_groups(&mut cluster);
-    for request in REQUESTS[..6].iter().filter(|one| !one.contains("ONCE")) {
-        assert_eq!(cluster.connect(high).run("FLUSHALL SYNC"), ok());
-        eventually("memory is free", || {
-            !cluster.connect(high).run("SET {a} 1").is_error("")
+    let (cluster, outside, _) = outside_and_inside();
+    let in_group = |line: &str| line.replace('@', "{a}@");
+    let copy = ["SETRANGE {a}source 13000000 a".to_string()];
+    let mut cases = multiplying_requests();
+    cases.extend(
+        REQUESTS[..6]
+            .iter()
+            .map(|one| (Vec::new(), one.to_string())),
+    );
+    cases.extend([
+        (copy.to_vec(), "COPY {a}source @".into()),
+        (Vec::new(), format!("EVAL {SCRIPT} 1 @")),
+        (Vec::new(), format!("EVAL {SCRIPT} 1 @")),
+    ]);
+    for (setup, request) in cases {
+        let setup = Vec::from_iter(setup.iter().map(|line| in_group(line)));
+        let count = count_accepted_after(|| cluster.connect(outside), &setup, &in_group(&request));
+        assert!((1..=7).contains(&count), "{request:.60}: {count}");
+    }
+}
+
+#[test]
+fn transactions_over_two_groups_stop_at_the_maxmemory_of_each() {
+    let (cluster, outside, _) = outside_and_inside();
+    // Each client has slots of its own, so the transactions do not wait for each other's locks.
+    for request in [
+        "MULTI, SETBIT @ 104000000 1, SET @:a 1, SET @:b 1, SET @:c 1, EXEC",
+        "MULTI, SETBIT {b}@ 104000000 1, SET {a}@ 1, EXEC",
+    ] {
+        let count = count_accepted(|| cluster.connect(outside), request);
+        assert!((1..=12).contains(&count), "{request}: {count}");
+    }
+}
+
+#[test]
+fn a_pipeline_for_another_group_keeps_its_order_and_stops_at_maxmemory() {
+    let (cluster, outside, inside) = outside_and_inside();
+    let lines = (0..CLIENTS).flat_map(|n| {
+        [
+            format!("SETBIT {{a}}{n} 104000000 1"),
+            format!("STRLEN {{a}}{n}"),
+        ]
+    });
+    let lines = Vec::from_iter(lines);
+    let lines = Vec::from_iter(lines.iter().map(String::as_str));
+    let replies = cluster.connect(outside).pipeline(&lines).unwrap();
+    for [write, length] in replies.as_chunks().0 {
+        let expected = if write.is_error("OOM") { 0 } else { 13_000_001 };
+        assert_eq!(length.int(), expected, "{write:?}");
+    }
+    let count = cluster.connect(inside).run("DBSIZE").int();
+    assert!((1..=7).contains(&count), "{count}");
+}
+
+#[test]
+fn a_follower_that_has_missed_the_values_stops_at_maxmemory() {
+    let mut cluster = Cluster::start_three_nodes(&["--maxmemory", "64mb"]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    for (setup, request) in multiplying_requests().iter().step_by(6) {
+        reset(&mut cluster.connect(leader), &[]);
+        let mut clients = Vec::from_iter((0..CLIENTS).map(|_| cluster.connect(follower)));
+        eventually("the follower has free memory", || {
+            clients[0].run("SET a 1") == ok()
         });
-        let count = count_accepted(|| cluster.connect(low), &request.replace('@', "{a}@"));
-        assert!((1..=8).contains(&count), "{request}: {count}");
+        cluster.pause(follower);
+        reset(&mut cluster.connect(leader), setup);
+        // A follower whose last entry is under 500 ms old trusts its values.
+        std::thread::sleep(std::time::Duration::from_millis(600));
+        send_to_each(&mut clients, request);
+        cluster.resume(follower);
+        let count = count_accepted_replies(clients, request);
+        assert!((1..=10).contains(&count), "{request:.60}: {count}");
+    }
+}
+
+#[test]
+fn requests_that_wait_for_memory_in_an_outage_time_out_together() {
+    let settings = ["--maxmemory", "64mb", "--no-quorum-timeout", "2000"];
+    let mut cluster = Cluster::start_three_nodes(&settings);
+    let leader = cluster.leader();
+    let mut clients = Vec::from_iter((0..CLIENTS).map(|_| cluster.connect(leader)));
+    for node in (0..3).filter(|node| *node != leader) {
+        cluster.kill(node);
+    }
+    // Each of these is admitted alone, so one timeout after the other would take twenty minutes.
+    send_to_each(
+        &mut clients,
+        &Vec::from_iter((0..20).map(|n| format!("SETBIT @:{n} 800000000 1"))).join(", "),
+    );
+    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
+    for client in &mut clients {
+        for _ in 0..20 {
+            let reply = client.reply().unwrap();
+            assert!(
+                reply.is_error("CLUSTERDOWN") || reply.is_error("UNCERTAIN"),
+                "{reply:?}"
+            );
+            assert!(std::time::Instant::now() < deadline);
+        }
     }
 }
 

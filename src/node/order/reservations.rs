@@ -4,15 +4,15 @@
 //! reservations, any number of small requests for large values would pass in between.
 //!
 //! Invariants
-//! - A reservation only delays other such requests. The leader's verdict alone refuses a write (`oom.rs`).
+//! - A reservation only delays other such requests. The leader's verdict alone refuses a write (`core/oom.rs`).
 //! - A request is admitted while this node's reservations are within its share of the free memory, so only the last
 //!   one of each node exceeds the limit, as far as the estimates hold.
 //! - A reservation ends with its request's reply, or with its client.
+//! - Only a node that holds a request's keys estimates it. For a request from another group, that is the leader that
+//!   serves it (`groups/reserve.rs`).
 //! - No request waits for a usage that does not fall: after `RESERVATION_SETTLE_MS`, that usage counts as the limit.
-//! - A request for this group never waits for one to another group, which may be down.
 //!
-//! The estimates miss what this node has not seen: entries that it has yet to apply, the values of other groups, and a
-//! script that allocates more than it used to.
+//! No estimate foresees that a script will allocate more than it used to.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,15 +23,17 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::base::clock;
 use crate::base::limits::{
     BLOOM_RESERVED_BYTES_PER_ITEM, JSON_DOCUMENT_BYTES_MAX, RESERVATION_BYTES_MIN,
-    RESERVATION_FORWARDED_DIVISOR, RESERVATION_KEYS_MAX, RESERVATION_SETTLE_MS,
-    RESERVATION_SLACK_DIVISOR, RESERVATION_WORST_CASE_DIVISOR,
+    RESERVATION_KEYS_MAX, RESERVATION_LAG_MS_MAX, RESERVATION_SETTLE_MS, RESERVATION_SLACK_DIVISOR,
+    RESERVATION_WORST_CASE_DIVISOR,
 };
 use crate::base::sync::Mutex;
+use crate::catalog::Catalog;
 use crate::client::Clients;
-use crate::command::{Growth, ScriptId};
+use crate::command::{Growth, ScriptId, Spec, names_unknown_script};
 use crate::data::keyspace::{Keyspace, size_hint};
-use crate::node::order::memory_usage::MemoryUsage;
+use crate::net::resp::Args;
 
+use super::memory_usage::MemoryUsage;
 use super::script_growth::ScriptGrowth;
 
 /// What a node's cores share.
@@ -41,9 +43,9 @@ pub struct SharedReservations {
     freed_bytes: AtomicU64,
     /// For each core, a bound on the size of its shard's values.
     value_bytes_max: Vec<AtomicUsize>,
-    /// What the requests for other groups have reserved.
-    forwarded_bytes: AtomicU64,
-    pub(super) script_growth: ScriptGrowth,
+    /// About the timestamp of the last entry that the shards have been sent.
+    applied_ms: AtomicU64,
+    pub script_growth: ScriptGrowth,
 }
 
 impl SharedReservations {
@@ -52,7 +54,7 @@ impl SharedReservations {
             ledger: Mutex::default(),
             freed_bytes: AtomicU64::new(0),
             value_bytes_max: (0..cores).map(|_| AtomicUsize::new(0)).collect(),
-            forwarded_bytes: AtomicU64::new(0),
+            applied_ms: AtomicU64::new(0),
             script_growth: ScriptGrowth::default(),
         })
     }
@@ -67,6 +69,17 @@ pub struct Room {
     pub other_members: u64,
 }
 
+/// What the estimates need to know of this node.
+pub struct Outlook<'a> {
+    pub catalog: &'a Catalog,
+    pub memory: &'a MemoryUsage,
+    pub limit_bytes: u64,
+    /// The leader's verdict. A script is then refused as soon as it needs memory.
+    pub is_memory_full: &'a dyn Fn() -> bool,
+    /// On a follower, whose values may be outdated: the Unix time.
+    pub follower_now_ms: Option<u64>,
+}
+
 #[derive(Default)]
 struct Ledger {
     reserved_bytes: u64,
@@ -79,8 +92,8 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Reserves `bytes`, unless the request must wait.
-    fn reserve(&mut self, bytes: u64, room: Room, now_ms: u64) -> bool {
+    /// Reserves `bytes`, unless the request must wait. The first `leading_bytes` of them must fit.
+    fn reserve(&mut self, bytes: u64, leading_bytes: u64, room: Room, now_ms: u64) -> bool {
         let Room {
             used_bytes,
             limit_bytes,
@@ -95,7 +108,8 @@ impl Ledger {
         let ceiling_bytes = limit_bytes
             .max(self.baseline_bytes)
             .saturating_add(limit_bytes / RESERVATION_SLACK_DIVISOR);
-        let reserved_by_all = self.reserved_bytes.saturating_mul(1 + other_members);
+        let reserved_by_all =
+            (self.reserved_bytes.saturating_add(leading_bytes)).saturating_mul(1 + other_members);
         let has_room = used_bytes.saturating_add(reserved_by_all) <= ceiling_bytes;
         if has_room {
             self.reserved_bytes += bytes;
@@ -109,10 +123,14 @@ impl Ledger {
     }
 }
 
-/// What one request may allocate.
+/// What one request may allocate, or several that are admitted together.
 #[derive(Default)]
 pub struct Demand {
     bytes: usize,
+    /// The part of `bytes` that the requests before the current one need.
+    earlier_bytes: usize,
+    /// The part of `bytes` before the last request that needs any. Only that request may exceed the limit.
+    leading_bytes: usize,
     /// The hash of each key that it extends, with the new size.
     sizes: HashMap<u64, usize>,
     size_max: usize,
@@ -126,18 +144,29 @@ impl Demand {
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
+
+    /// The commands that are added from now on belong to another request.
+    pub fn start_next_request(&mut self) {
+        self.earlier_bytes = self.bytes;
+    }
 }
 
-/// The reservation of the request whose reply has sequence number `seq`.
-struct Reservation {
-    client_id: u64,
-    seq: u32,
+/// Memory that is reserved until [`Reservations::release`].
+#[must_use]
+pub struct Reservation {
     bytes: u64,
     layers: HashSet<u64>,
     first_runs: Vec<ScriptId>,
 }
 
-impl Reservation {
+/// The reservation of the request whose reply has sequence number `seq`.
+struct ClientReservation {
+    client_id: u64,
+    seq: u32,
+    reservation: Reservation,
+}
+
+impl ClientReservation {
     fn is_answered(&self, clients: &mut impl Clients) -> bool {
         // A request that was refused at once has left its `seq` to the next, which may block forever.
         let client = clients.client(self.client_id);
@@ -145,14 +174,13 @@ impl Reservation {
     }
 }
 
-/// One core's reservations.
+/// The reservations of one core's clients, or of the calls that a leader serves.
 pub struct Reservations {
     shared: Arc<SharedReservations>,
     /// Oldest first, which is about the order of the replies.
-    held: VecDeque<Reservation>,
-    /// Those of requests for other groups, each with the monotonic time at which it ends without a reply. Otherwise
-    /// the requests for a group that is down would time out one after the other.
-    held_forwarded: Vec<(Reservation, u64)>,
+    of_clients: VecDeque<ClientReservation>,
+    /// The reservations that have not ended.
+    held_count: usize,
     /// The sizes that were reserved for keys in this tick, by hash. Writes within them need no reservation, or every
     /// `SETBIT` on a large bitmap would reserve all of it.
     recent_sizes: HashMap<u64, usize>,
@@ -160,9 +188,9 @@ pub struct Reservations {
     recent_peak_bytes: u64,
     /// The shared `freed_bytes` at the start of this tick. It shows a fall that other requests have since filled.
     freed_before_tick_bytes: u64,
-    /// The largest size that a request in `held` may create, which a later one may copy.
+    /// The largest size that a request with a reservation may create, which a later one may copy.
     held_size_max: usize,
-    /// The `layers` of the reservations in `held`.
+    /// The `layers` of the reservations that have not ended.
     held_layers: HashSet<u64>,
 }
 
@@ -170,8 +198,8 @@ impl Reservations {
     pub fn new(shared: Arc<SharedReservations>) -> Reservations {
         Reservations {
             shared,
-            held: VecDeque::new(),
-            held_forwarded: Vec::new(),
+            of_clients: VecDeque::new(),
+            held_count: 0,
             recent_sizes: HashMap::new(),
             recent_peak_bytes: 0,
             freed_before_tick_bytes: 0,
@@ -180,8 +208,36 @@ impl Reservations {
         }
     }
 
-    /// Adds a command to a request's demand. `key` is its first argument.
-    pub fn add_to(
+    /// Adds a command in database `db` to a request's demand.
+    pub fn add_command(
+        &self,
+        demand: &mut Demand,
+        (spec, db, args): (&Spec, u8, Args<'_>),
+        outlook: &Outlook<'_>,
+    ) {
+        let is_behind =
+            |now_ms: u64| now_ms > self.shared.applied_ms.load(Relaxed) + RESERVATION_LAG_MS_MAX;
+        match Growth::of(spec, args, outlook.catalog) {
+            None => {}
+            // A script that will be refused needs nothing, and must not count as a small one afterwards.
+            Some(Growth::Script(script))
+                if (outlook.is_memory_full)()
+                    || self.shared.script_growth.estimate_bytes(script).is_none()
+                        && names_unknown_script(outlook.catalog, spec, args) => {}
+            Some(growth) => {
+                let key = (db, args.try_get(1).unwrap_or_default());
+                let memory = (|| outlook.memory.bytes(), outlook.limit_bytes);
+                self.add_to(demand, growth, key, memory);
+                // The request runs alone. This node has caught up when it replies.
+                if growth.depends_on_values() && outlook.follower_now_ms.is_some_and(is_behind) {
+                    demand.bytes = usize::MAX;
+                }
+            }
+        }
+    }
+
+    /// `key` is the command's first argument.
+    fn add_to(
         &self,
         demand: &mut Demand,
         growth: Growth,
@@ -230,6 +286,7 @@ impl Reservations {
         };
         if bytes >= RESERVATION_BYTES_MIN {
             demand.bytes = demand.bytes.saturating_add(bytes);
+            demand.leading_bytes = demand.earlier_bytes;
         }
     }
 
@@ -268,95 +325,73 @@ impl Reservations {
         bytes
     }
 
-    /// Reserves memory for the request that is about to take reply `seq` of a client. Returns false if it must wait.
-    pub fn reserve(&mut self, demand: Demand, reply: (u64, u32), room: Room, now_ms: u64) -> bool {
+    /// Returns `None` if the requests must wait, or need too much to be admitted together.
+    pub fn reserve(&mut self, demand: Demand, room: Room, now_ms: u64) -> Option<Reservation> {
         // More than the limit would delay no further request.
         let bytes = (demand.bytes as u64).min(room.limit_bytes.saturating_mul(2));
         let mut ledger = self.shared.ledger.lock();
         let freed_bytes = ledger.peak_bytes.saturating_sub(room.used_bytes);
         ledger.peak_bytes -= freed_bytes;
         self.shared.freed_bytes.fetch_add(freed_bytes, Relaxed);
-        if !ledger.reserve(bytes, room, now_ms) {
-            return false;
+        if !ledger.reserve(bytes, demand.leading_bytes as u64, room, now_ms) {
+            return None;
         }
         drop(ledger);
+        self.held_count += 1;
         self.held_size_max = self.held_size_max.max(demand.size_max);
         self.held_layers.extend(&demand.layers);
-        let reservation = self.grant(demand, reply, bytes);
-        self.held.push_back(reservation);
-        true
-    }
-
-    /// Like [`Reservations::reserve`], for a request to another group.
-    pub fn reserve_forwarded(
-        &mut self,
-        demand: Demand,
-        reply: (u64, u32),
-        limit_bytes: u64,
-        now_ms: u64,
-    ) -> bool {
-        let (bytes, reserved) = (demand.bytes as u64, &self.shared.forwarded_bytes);
-        let add = |sum| (sum <= limit_bytes / RESERVATION_FORWARDED_DIVISOR).then(|| sum + bytes);
-        let has_room = reserved.try_update(Relaxed, Relaxed, add).is_ok();
-        if has_room {
-            let reservation = self.grant(demand, reply, bytes);
-            self.held_forwarded
-                .push((reservation, now_ms + RESERVATION_SETTLE_MS));
-        }
-        has_room
-    }
-
-    fn grant(&mut self, demand: Demand, (client_id, seq): (u64, u32), bytes: u64) -> Reservation {
         if self.recent_sizes.len() < RESERVATION_KEYS_MAX {
             self.recent_sizes.extend(demand.sizes);
         }
-        Reservation {
-            client_id,
-            seq,
+        Some(Reservation {
             bytes,
             layers: demand.layers,
             first_runs: demand.first_runs,
+        })
+    }
+
+    /// Ends a reservation whose requests have run, or will not. `used_bytes` is the usage now.
+    pub fn release(&mut self, reservation: Reservation, used_bytes: u64) {
+        for script in reservation.first_runs {
+            self.shared.script_growth.settle(script);
+        }
+        for hash in &reservation.layers {
+            self.held_layers.remove(hash);
+        }
+        let mut ledger = self.shared.ledger.lock();
+        ledger.release(reservation.bytes, clock::monotonic_ms());
+        ledger.peak_bytes = ledger.peak_bytes.max(used_bytes);
+        self.recent_peak_bytes = self.recent_peak_bytes.max(used_bytes);
+        self.held_count -= 1;
+        if self.held_count == 0 {
+            self.held_size_max = 0;
         }
     }
 
-    /// Whether a request for the script would have to run before any other that reserves memory.
-    #[inline]
-    pub fn is_first_run(&self, script: ScriptId) -> bool {
-        self.shared.script_growth.estimate_bytes(script).is_none()
+    /// Keeps a reservation until a client has its reply `seq`.
+    pub fn hold_until_reply(&mut self, reservation: Reservation, client_id: u64, seq: u32) {
+        self.of_clients.push_back(ClientReservation {
+            client_id,
+            seq,
+            reservation,
+        });
     }
 
-    /// Ends the reservations of the requests that have their replies.
+    /// Ends the reservations of the clients that have their replies.
     #[inline]
     pub fn release_answered(&mut self, clients: &mut impl Clients, memory: &MemoryUsage) {
-        if !self.held_forwarded.is_empty() {
-            self.release_forwarded(clients);
-        }
-        while let Some(oldest) = self.held.front().filter(|one| one.is_answered(clients)) {
-            for script in &oldest.first_runs {
-                self.shared.script_growth.settle(*script);
-            }
-            for hash in &oldest.layers {
-                self.held_layers.remove(hash);
-            }
-            let (now_ms, used_bytes) = (clock::monotonic_ms(), memory.bytes());
-            let mut ledger = self.shared.ledger.lock();
-            ledger.release(oldest.bytes, now_ms);
-            ledger.peak_bytes = ledger.peak_bytes.max(used_bytes);
-            self.held.pop_front();
-            self.recent_peak_bytes = self.recent_peak_bytes.max(used_bytes);
-            if self.held.is_empty() {
-                self.held_size_max = 0;
-            }
+        while let Some(oldest) = self.of_clients.pop_front_if(|one| one.is_answered(clients)) {
+            self.release(oldest.reservation, memory.bytes());
         }
     }
 
-    #[cold]
-    fn release_forwarded(&mut self, clients: &mut impl Clients) {
-        let now_ms = clock::monotonic_ms();
-        let has_ended =
-            |(one, end_ms): &mut (Reservation, u64)| now_ms >= *end_ms || one.is_answered(clients);
-        for (ended, _) in self.held_forwarded.extract_if(.., has_ended) {
-            self.shared.forwarded_bytes.fetch_sub(ended.bytes, Relaxed);
+    /// Publishes the timestamp of the last entry that the shards have been sent.
+    #[inline]
+    pub fn publish_applied_time(&self, stamp_ms: u64) {
+        let published = &self.shared.applied_ms;
+        // The cores share a cache line, so a small change is not written.
+        if stamp_ms.abs_diff(published.load(Relaxed)) > RESERVATION_LAG_MS_MAX / 8 {
+            published.store(stamp_ms, Relaxed);
         }
     }
 
@@ -408,29 +443,32 @@ mod tests {
                 ..Room::alone(50)
             },
         );
-        assert_eq!((0..30).filter(|_| ledger.reserve(130, room, 0)).count(), 2);
+        assert_eq!(
+            (0..30).filter(|_| ledger.reserve(130, 0, room, 0)).count(),
+            2
+        );
     }
 
     #[test]
     fn only_the_last_admitted_request_exceeds_the_limit() {
         let mut ledger = Ledger::default();
-        let admitted = (0..30).filter(|_| ledger.reserve(130, Room::alone(50), 0));
+        let admitted = (0..30).filter(|_| ledger.reserve(130, 0, Room::alone(50), 0));
         assert_eq!(admitted.count(), 5);
         ledger.release(650, 10);
         // The requests have allocated what they reserved, and the verdict has not arrived yet.
-        assert!(!ledger.reserve(130, Room::alone(700), 11));
+        assert!(!ledger.reserve(130, 0, Room::alone(700), 11));
         // They have not.
-        assert!(ledger.reserve(130, Room::alone(50), 11));
+        assert!(ledger.reserve(130, 0, Room::alone(50), 11));
     }
 
     #[test]
     fn a_usage_that_stays_above_the_limit_delays_requests_only_once() {
         let mut ledger = Ledger::default();
-        assert!(ledger.reserve(1, Room::alone(600), 0));
+        assert!(ledger.reserve(1, 0, Room::alone(600), 0));
         ledger.release(1, 0);
-        assert!(!ledger.reserve(1, Room::alone(700), RESERVATION_SETTLE_MS - 1));
+        assert!(!ledger.reserve(1, 0, Room::alone(700), RESERVATION_SETTLE_MS - 1));
         for _ in 0..100 {
-            assert!(ledger.reserve(1, Room::alone(700), RESERVATION_SETTLE_MS));
+            assert!(ledger.reserve(1, 0, Room::alone(700), RESERVATION_SETTLE_MS));
             ledger.release(1, RESERVATION_SETTLE_MS);
         }
     }
@@ -457,15 +495,20 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_other_groups_delay_only_each_other() {
-        let mut reservations = Reservations::new(SharedReservations::new(1));
-        let demand = || Demand {
-            bytes: 30,
-            ..Demand::default()
+    fn of_several_requests_only_the_last_may_exceed_the_limit() {
+        let is_admitted = |sizes: &[usize]| {
+            let mut reservations = Reservations::new(SharedReservations::new(1));
+            let mut demand = Demand::default();
+            for (key, size) in (0..).zip(sizes) {
+                demand.start_next_request();
+                let growth = Growth::To(size << 20);
+                reservations.add_to(&mut demand, growth, (0, &[key]), (|| 0, 1 << 30));
+            }
+            reservations.reserve(demand, EMPTY, 0).is_some()
         };
-        let admitted = (0..30).filter(|_| reservations.reserve_forwarded(demand(), (1, 0), 640, 0));
-        assert_eq!(admitted.count(), 3);
-        assert!(reservations.reserve(demand(), (2, 0), Room::alone(640), 0));
+        assert!(is_admitted(&[5000, 0, 0]));
+        assert!(is_admitted(&[500, 500, 500]));
+        assert!(!is_admitted(&[500, 500, 500, 1]));
     }
 
     #[test]
@@ -483,11 +526,11 @@ mod tests {
             demand
         };
         let first = demand(&cores[0], 0);
-        assert!(cores[0].reserve(first, (1, 0), EMPTY, 0));
+        assert!(cores[0].reserve(first, EMPTY, 0).is_some());
         (cores[0].recent_peak_bytes, shared.ledger.lock().peak_bytes) = (3 << 20, 3 << 20);
         assert!(demand(&cores[0], 3 << 20).is_empty());
         let after_flush = demand(&cores[1], 0);
-        assert!(cores[1].reserve(after_flush, (2, 0), EMPTY, 0));
+        assert!(cores[1].reserve(after_flush, EMPTY, 0).is_some());
         assert_eq!(demand(&cores[0], 3 << 20).bytes, 3 << 20);
     }
 
@@ -508,7 +551,7 @@ mod tests {
         };
         let first = demand(&reservations, &[2, 1, 3]);
         assert_eq!(first.bytes, 3 << 20);
-        assert!(reservations.reserve(first, (1, 0), EMPTY, 0));
+        assert!(reservations.reserve(first, EMPTY, 0).is_some());
         assert!(demand(&reservations, &[3]).is_empty());
         assert_eq!(demand(&reservations, &[4]).bytes, 1 << 20);
         reservations.recent_peak_bytes = 3 << 20;
