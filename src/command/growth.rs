@@ -115,6 +115,9 @@ const ESTIMATES: &[(&[&str], Estimate)] = &[
     (
         &[
             "copy",
+            // These allocate nothing, but a request behind them may copy a key whose size is not published yet.
+            "rename",
+            "renamenx",
             "bitop",
             "sort",
             "sdiffstore",
@@ -217,7 +220,8 @@ mod tests {
     #[test]
     fn estimates_follow_the_arguments() {
         for name in ESTIMATES.iter().flat_map(|(names, _)| *names) {
-            assert!(built_in_command(name).flags.has(Flags::DENYOOM), "{name}");
+            let needs_memory = built_in_command(name).flags.has(Flags::DENYOOM);
+            assert_eq!(needs_memory, !name.starts_with("rename"), "{name}");
         }
         let growth = |line: &str| {
             with_line_args(line, |args| {

@@ -81,6 +81,9 @@ pub const RESERVATION_WORST_CASE_DIVISOR: u64 = 2048;
 pub const SIZE_HINT_BYTES_MIN: usize = 256;
 pub const SIZE_HINT_SLOTS: usize = 65_536;
 
+/// The smallest entry whose size is published by key, for the commands that copy it.
+pub const LARGE_ENTRY_BYTES_MIN: usize = 4096;
+
 /// A follower does not estimate from its values if its last entry is older than this. It exceeds the time that a
 /// commit takes to reach a distant follower, which would otherwise run such requests one at a time.
 pub const RESERVATION_LAG_MS_MAX: u64 = 500;

@@ -17,6 +17,7 @@ use super::dirty_keys::DirtyKeys;
 use super::entry::{AccessClock, Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
 use super::export::ExportState;
+use super::size_hints::record_entry_size;
 use super::slot_counts::SlotCounts;
 use super::table::{Hash64, OccupiedSlot, Table};
 
@@ -259,6 +260,10 @@ impl Database {
         self.largest_entry_bytes
     }
 
+    pub fn hash_seed(&self) -> u64 {
+        self.seed
+    }
+
     /// The part of [`Database::memory_bytes`] that the expiry index takes.
     pub fn expiry_bytes(&self) -> usize {
         self.expiry_index.allocated_bytes()
@@ -322,7 +327,7 @@ impl Database {
         self.export.record(hash, entry.view().key());
         let bytes = entry.view().allocated_bytes();
         self.heap_bytes += bytes;
-        self.largest_entry_bytes = self.largest_entry_bytes.max(bytes);
+        record_entry_size(&mut self.largest_entry_bytes, hash, bytes);
         super::record_size_hint(entry.view().key(), entry.view().value());
         let expires_at_ms = entry.view().expires_at_ms();
         self.slot_counts.increment(slot_of(entry.view().key()));

@@ -54,7 +54,7 @@ pub use export::{ExportFormat, ExportProgress, ExportStep};
 pub use inspector::Inspector;
 pub use prefetch::PREFETCH_BATCH_LEN;
 pub use propagation::PropagationBuffer;
-pub use size_hints::{record_size_hint, size_hint};
+pub use size_hints::{large_entry_bytes, record_size_hint, size_hint};
 #[cfg(test)]
 pub use slot_loan::{LoanBug, PLANTED_LOAN_BUG};
 pub use slot_loan::{LoanKey, SlotLoan};

@@ -19,6 +19,7 @@ use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
 use super::entry::{Entry, size_delta};
 use super::export::ExportState;
+use super::size_hints::record_entry_size;
 use super::table::{EntryPosition, Hash64, OccupiedSlot};
 
 /// Changes keys of one database, on behalf of one command.
@@ -54,6 +55,7 @@ pub struct EntryMut<'g> {
 /// A mutably borrowed non-string value. Updates the memory accounting on drop.
 pub struct ValueMut<'g, K: ValueVariant> {
     value: &'g mut K,
+    hash: Hash64,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
     largest_entry_bytes: &'g mut usize,
@@ -64,6 +66,7 @@ pub struct ValueMut<'g, K: ValueVariant> {
 /// A mutably borrowed string. Like [`ValueMut`], it updates the memory accounting on drop.
 pub struct StringMut<'g> {
     entry: OccupiedSlot<'g>,
+    hash: Hash64,
     bytes_before: usize,
     heap_bytes: &'g mut usize,
     largest_entry_bytes: &'g mut usize,
@@ -193,7 +196,7 @@ impl<'g> WriteHandle<'g> {
         let delta_bytes = entry.modify(|entry| entry.set(value, expires_at_ms));
         let bytes = entry.view().allocated_bytes();
         super::record_size_hint(key, entry.view().value());
-        self.database.largest_entry_bytes = self.database.largest_entry_bytes.max(bytes);
+        record_entry_size(&mut self.database.largest_entry_bytes, hash, bytes);
         self.database.volatile_hashes += usize::from(is_volatile);
         self.database.volatile_hashes -= usize::from(was_volatile_hash);
         let was_expired = before_ms != 0 && before_ms <= self.now_ms;
@@ -224,7 +227,7 @@ impl<'g> WriteHandle<'g> {
         let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.view());
         let has_new_type = self.sink.wants(Event::Written) && entry.view().string().is_none();
         let delta_bytes = entry.modify(|entry| entry.set_string(bytes));
-        self.database.largest_entry_bytes = self.database.largest_entry_bytes.max(bytes.len());
+        record_entry_size(&mut self.database.largest_entry_bytes, hash, bytes.len());
         if was_volatile_hash {
             self.database.volatile_hashes -= 1;
         }
@@ -407,6 +410,7 @@ impl<'g, K: NonStringValue> ValueMut<'g, K> {
             had_expiring_fields: value.has_volatile_fields(),
             value,
             heap_bytes: entry.heap_bytes,
+            hash: entry.hash,
             largest_entry_bytes: entry.largest_entry_bytes,
             volatile_hashes: entry.volatile_hashes,
         })
@@ -420,6 +424,7 @@ impl<'g> StringMut<'g> {
             bytes_before: entry.entry.view().allocated_bytes(),
             entry: entry.entry,
             heap_bytes: entry.heap_bytes,
+            hash: entry.hash,
             largest_entry_bytes: entry.largest_entry_bytes,
         }
     }
@@ -455,7 +460,7 @@ impl Drop for StringMut<'_> {
     #[inline]
     fn drop(&mut self) {
         let bytes = self.entry.view().allocated_bytes();
-        *self.largest_entry_bytes = bytes.max(*self.largest_entry_bytes);
+        record_entry_size(self.largest_entry_bytes, self.hash, bytes);
         let delta_bytes = size_delta(self.bytes_before, bytes);
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
     }
@@ -481,7 +486,7 @@ impl<K: ValueVariant> Drop for ValueMut<'_, K> {
     #[inline]
     fn drop(&mut self) {
         let bytes = self.value.heap_bytes();
-        *self.largest_entry_bytes = bytes.max(*self.largest_entry_bytes);
+        record_entry_size(self.largest_entry_bytes, self.hash, bytes);
         let delta_bytes = size_delta(self.bytes_before, bytes);
         *self.heap_bytes = self.heap_bytes.wrapping_add_signed(delta_bytes);
         match (self.had_expiring_fields, self.value.has_volatile_fields()) {

@@ -32,7 +32,7 @@ use crate::node::cluster::view::ClusterView;
 use crate::node::cluster::witness_users::SharedClusterUsers;
 use crate::node::groups::Groups;
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::node::order::reservations::Reservations;
+use crate::node::order::reservations::{Requester, Reservations};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_core::{KEY_HASH_SEED, RaftCore};
 use crate::node::raft_status::{NodeStatus, RaftRole};
@@ -291,7 +291,7 @@ impl Engine {
             routed_indexes.extend(feed.map(|feed| feed.routed_indexes.clone()));
         }
         let read_lease = shared.read_lease.clone();
-        let reservations = Reservations::new(shared.reservations.clone());
+        let reservations = Reservations::new(shared.reservations.clone(), Requester::Clients);
         let (tls, cluster_users) = (shared.tls.clone(), shared.cluster_users.clone());
         let user_source = UserSource::new(shared.user_file.clone(), config.is_witness());
         let user_lease = CoreUserLease::new(shared.user_lease.clone());

@@ -37,6 +37,8 @@ pub struct OomGuard {
     raised_limit_pending_until_ms: u64,
     /// Unix time of the last event loop iteration in which a request waited for memory.
     pub last_wait_ms: u64,
+    /// Monotonic time at which a request last waited for a reservation while this node had a quorum.
+    pub last_wait_with_quorum_ms: u64,
 }
 
 impl OomGuard {

@@ -35,14 +35,14 @@ use super::parts::PendingParts;
 type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, CallError>>;
 
 /// What a leader's response says beside the outcome.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 enum Remark {
     #[default]
     None,
     /// The commands have run, and this is the revision of the shared catalog.
     Revision(u64),
-    /// See [`STATUS_NO_ROOM`].
-    NoRoom,
+    /// The status is [`STATUS_NO_ROOM`]. Holds a byte for each command, which is 1 if that needs memory.
+    NoRoom(Bytes),
 }
 
 /// The forwarder's queues, and the tasks that do its I/O.
@@ -206,7 +206,9 @@ impl Forwarding {
                 let (mut forwarder, map) =
                     (forwarding.forwarder.borrow_mut(), forwarding.node.map());
                 match (outcome, remark) {
-                    (Outcome::Refused, Remark::NoRoom) => forwarder.on_no_room(call.id, &map),
+                    (Outcome::Refused, Remark::NoRoom(needs)) => {
+                        forwarder.on_no_room(call.id, &needs, &map)
+                    }
                     (outcome, _) => forwarder.on_call_done(call.id, outcome, &map),
                 }
             };
@@ -304,7 +306,7 @@ impl Forwarding {
                         .borrow_mut()
                         .abandon_call(call.id, &map, now_ms);
                 }
-                return (outcome, remark.get());
+                return (outcome, remark.take());
             }
             self.forwarder.borrow_mut().clear_call_id(call.id);
             response = self.send_call(call, None);
@@ -320,7 +322,8 @@ impl Forwarding {
     ) -> (Outcome<RemoteReplies>, Remark) {
         let (outcome, reports, revision) = match response {
             Ok(response) if response.first() == Some(&STATUS_NO_ROOM) => {
-                return (Outcome::Refused, Remark::NoRoom);
+                let needs = split_response(response).map(|(.., needs)| needs);
+                return (Outcome::Refused, Remark::NoRoom(needs.unwrap_or_default()));
             }
             Ok(response) => {
                 decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
@@ -429,12 +432,16 @@ impl Forwarding {
 
 /// Decodes the response to forwarded commands into their outcome, the responder's encoded group map (which may be
 /// empty), and the revision of the shared catalog.
-fn decode_response(mut response: Bytes) -> Option<(Outcome<RemoteReplies>, Bytes, u64)> {
+fn decode_response(response: Bytes) -> Option<(Outcome<RemoteReplies>, Bytes, u64)> {
     if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));
     }
-    let status = response.read_u8()?;
-    let revision = response.read_u64()?;
-    let reports = response.read_field()?;
-    Some((Outcome::decode(status, response)?, reports, revision))
+    let (status, revision, reports, replies) = split_response(response)?;
+    Some((Outcome::decode(status, replies)?, reports, revision))
+}
+
+/// The four fields of a response, as `serve.rs` lists them.
+fn split_response(mut response: Bytes) -> Option<(u8, u64, Bytes, Bytes)> {
+    let (status, revision) = (response.read_u8()?, response.read_u64()?);
+    Some((status, revision, response.read_field()?, response))
 }

@@ -11,8 +11,9 @@
 //! A command that finds its slot locked is sent again after a backoff, which holds its connection like a call. No lock
 //! ends between two commands of a call, because the steps that unlock come first in it.
 //!
-//! A leader refuses a call whose writes may allocate more than it has room for (`reserve.rs`). The connections of those
-//! writes then back off too, and the next calls carry half as many of them. A call that passes allows twice its number.
+//! A leader refuses a call whose writes may allocate more than it has room for, and names these *growing* writes
+//! (`reserve.rs`). Their connections then back off too, and the next calls carry half as many of them. A call that
+//! passes allows twice its number.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -28,7 +29,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
-use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY};
+use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY, carries_part};
 use crate::command::{Growth, mutation};
 use crate::net::resp::{Failure, encode_error, into_result};
 use crate::node::cluster::group_map::GroupMap;
@@ -155,7 +156,7 @@ struct GroupQueue {
     must_find_leader: bool,
     /// When a command last timed out, unless the group has responded since.
     timed_out_ms: Option<u64>,
-    /// The most [growing](QueuedCommand::may_grow) writes in a call, once the group has had no room for one.
+    /// The most growing writes in a call, once the group has had no room for one.
     growing_max: Option<usize>,
     /// The group has had no room for the last call with growing writes.
     lacks_room: bool,
@@ -165,6 +166,8 @@ struct QueuedCommand {
     sequence: u64,
     queued_ms: u64,
     is_overdue: bool,
+    /// Whether the command needs a reservation, once a leader without room has said so.
+    is_growing: Option<bool>,
     forwarded_command: ForwardedCommand,
 }
 
@@ -175,20 +178,25 @@ struct CallTarget {
     leader: u64,
     /// The call is of the kind [`CallKind::Reads`].
     is_read_only: bool,
-    /// The most growing writes that the call could take.
-    growing_max: Option<usize>,
 }
 
 /// Whose commands a call carries. Holds the connections that have a write in the queue.
 #[derive(Clone, Copy)]
 enum CallKind<'c> {
     Writes(&'c Connections),
-    /// Like `Writes`, up to each connection's first growing write. A lack of memory does not hold up such a call.
+    /// Like `Writes`, up to each connection's first write that may be growing, so that the leader has room for the call.
     PlainWrites(&'c Connections),
     Reads(&'c Connections),
 }
 
 impl CallKind<'_> {
+    fn growing_max(self, queue: &GroupQueue) -> Option<usize> {
+        match self {
+            CallKind::PlainWrites(_) => Some(0),
+            CallKind::Writes(_) | CallKind::Reads(_) => queue.growing_max,
+        }
+    }
+
     fn includes(self, caller: &Caller) -> bool {
         match self {
             CallKind::Writes(writing) | CallKind::PlainWrites(writing) => writing.contains(caller),
@@ -255,10 +263,12 @@ impl QueuedCommand {
         self.forwarded_command.placement == Placement::FirstGroup
     }
 
-    /// Whether the command is a write that may allocate much more than its size.
-    fn may_grow(&self) -> bool {
-        let forwarded = &self.forwarded_command;
-        !forwarded.caller.is_read && Growth::may_be_in(&forwarded.command)
+    /// Whether the command counts as a growing write in a call of this kind.
+    fn counts_as_growing(&self, kind: CallKind<'_>) -> bool {
+        self.is_growing.unwrap_or_else(|| {
+            matches!(kind, CallKind::PlainWrites(_))
+                && Growth::may_be_in(&self.forwarded_command.command)
+        })
     }
 
     fn has_timed_out(&self, timeout: NoQuorumTimeout, now_ms: u64) -> bool {
@@ -294,7 +304,25 @@ impl QueuedCommand {
     }
 }
 
+fn command_id(forwarded: &ForwardedCommand) -> Option<u16> {
+    mutation::parse_header(&forwarded.command).map(|header| header.id)
+}
+
 impl GroupQueue {
+    /// Waiting for memory is no outage, so it must not use up the time that a command gets in one.
+    fn restart_timeouts_behind_growing_writes(&mut self, now_ms: u64) {
+        let mut waiting = HashSet::new();
+        for item in &mut self.items {
+            let connection = connection(&item.forwarded_command.caller);
+            if item.is_growing == Some(true) {
+                waiting.insert(connection);
+            }
+            if waiting.contains(&connection) {
+                (item.queued_ms, item.is_overdue) = (item.queued_ms.max(now_ms), false);
+            }
+        }
+    }
+
     /// Fails the commands that have timed out, if this queue's group is unreachable.
     fn expire(
         &mut self,
@@ -330,12 +358,12 @@ impl Forwarder {
     ) {
         self.requeue_if_map_changed(map);
         self.next_sequence += 1;
-        let unlocks = mutation::parse_header(&forwarded_command.command)
-            .is_some_and(|header| header.id == FINISH_ID);
+        let unlocks = command_id(&forwarded_command) == Some(FINISH_ID);
         let item = QueuedCommand {
             sequence: if unlocks { 0 } else { self.next_sequence },
             queued_ms: now_ms,
             is_overdue,
+            is_growing: None,
             forwarded_command,
         };
         let id = item.queue(map);
@@ -459,24 +487,21 @@ impl Forwarder {
         if alike.count() >= FORWARD_RPCS_IN_FLIGHT_MAX {
             return None;
         }
-        let growing_max = match kind {
-            CallKind::PlainWrites(_) => Some(0),
-            CallKind::Writes(_) | CallKind::Reads(_) => queue.growing_max,
-        };
         let mut call = Call::new(CallTarget {
             group,
             slots,
             leader: leader.0,
             is_read_only,
-            growing_max,
         });
-        let (mut growing_left, mut postponed) = (growing_max, HashSet::new());
+        let (mut growing_left, mut postponed) = (kind.growing_max(queue), HashSet::new());
         let (mut held, mut changes_shared_catalog) = (Vec::new(), None);
         while let Some(item) = queue.items.pop_front() {
             let ForwardedCommand {
                 caller, command, ..
             } = &item.forwarded_command;
-            let growing_left = growing_left.as_mut().filter(|_| item.may_grow());
+            let growing_left = growing_left
+                .as_mut()
+                .filter(|_| item.counts_as_growing(kind));
             if growing_left == Some(&mut 0) {
                 postponed.insert(connection(caller));
             }
@@ -555,20 +580,30 @@ impl Forwarder {
         self.finish_call(id, outcome, map, |_, _| true)
     }
 
-    /// Like [`Forwarder::on_call_done`], for a call that its leader has had no room for.
-    pub fn on_no_room(&mut self, id: u64, map: &GroupMap) -> Option<u64> {
+    /// Like [`Forwarder::on_call_done`], for a call that its leader has had no room for. `needs` has a byte for each
+    /// command, which is 1 for a growing write.
+    pub fn on_no_room(&mut self, id: u64, needs: &[u8], map: &GroupMap) -> Option<u64> {
         let mut items = Vec::new();
-        let (target, _) =
+        let (CallTarget { group, .. }, _) =
             (self.sender).finish(id, Outcome::Refused, |_, item, _| items.push(item))?;
-        let growing = Vec::from_iter(items.iter().filter(|item| item.may_grow()));
-        let queue = self.queues.entry(target.group).or_default();
-        queue.growing_max = Some((growing.len() / 2).max(1));
-        (queue.lacks_room, queue.backoff_ms, queue.timed_out_ms) = (true, 0, None);
-        let connections = growing
-            .iter()
-            .map(|item| connection(&item.forwarded_command.caller));
-        (self.backoffs).extend(connections.map(|one| ((target.group, one), id)));
+        let mut growing_count = 0;
+        for (item, need) in items.iter_mut().zip(needs) {
+            item.is_growing = Some(*need == 1);
+            if *need == 1 {
+                growing_count += 1;
+                let connection = connection(&item.forwarded_command.caller);
+                self.backoffs.insert((group, connection), id);
+                // Its transaction may hold locks in other groups, so it follows only the steps that unlock.
+                if command_id(&item.forwarded_command).is_some_and(carries_part) {
+                    item.sequence = 1;
+                }
+            }
+        }
         self.requeue(items, map);
+        let queue = self.queues.entry(group).or_default();
+        queue.growing_max = Some((growing_count / 2).max(1));
+        (queue.lacks_room, queue.backoff_ms, queue.timed_out_ms) = (true, 0, None);
+        queue.restart_timeouts_behind_growing_writes(self.last_tick_ms);
         self.schedule_poll();
         Some(RESERVATION_BACKOFF_MS)
     }
@@ -594,7 +629,7 @@ impl Forwarder {
         let (mut retries, mut locked, mut has_timed_out) = (Vec::new(), Vec::new(), false);
         let mut growing_count = 0;
         let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
-            growing_count += usize::from(target.growing_max.is_some() && item.may_grow());
+            growing_count += usize::from(item.is_growing == Some(true));
             let caller = item.forwarded_command.caller;
             match result {
                 ItemResult::Replied {

@@ -52,7 +52,7 @@ impl Harness {
     }
 
     /// Queues a write that may allocate much, for slot 200.
-    fn push_growing(&mut self, client: u64) {
+    fn push_copy(&mut self, client: u64) {
         let mut command = Vec::new();
         mutation::write_slices(&mut command, by_name(b"copy").unwrap().id, 200, 0, &[]);
         self.push_encoded(client, 200, command, false);
@@ -166,6 +166,12 @@ impl Harness {
         assert!(matches!(&reply.result, Err(reason) if reason.code() == ErrorCode::TryAgain));
     }
 
+    /// Ends a call for lack of room, and the backoff after it.
+    fn refuse_for_memory(&mut self, id: u64, needs: &[u8]) {
+        assert!(self.forwarder.on_no_room(id, needs, &self.map).is_some());
+        self.forwarder.end_backoff(id);
+    }
+
     fn complete_call(&mut self, id: u64, replies: &[&'static str]) {
         let replies = replies.iter().map(|reply| Bytes::from(*reply)).collect();
         self.forwarder.on_call_done(
@@ -210,28 +216,40 @@ fn forwarded_call_in_flight_blocks_only_the_connections_with_commands_in_it() {
 #[test]
 fn lack_of_room_shrinks_the_calls_and_holds_up_only_the_growing_writes() {
     let mut harness = Harness::new();
-    (0..8).for_each(|_| harness.push_growing(1));
-    harness.push(2, 200, "A");
+    (0..8).for_each(|_| harness.push_copy(1));
+    harness.push_copy(2);
     let (refused, sizes) = harness.take_call_sizes();
     assert_eq!(sizes, [9]);
-    assert!(
-        harness
-            .forwarder
-            .on_no_room(refused[0], &harness.map)
-            .is_some()
-    );
-    harness.forwarder.end_backoff(refused[0]);
+    harness.refuse_for_memory(refused[0], &[1, 1, 1, 1, 1, 1, 1, 1, 0]);
+    harness.push(3, 200, "A");
     let (refused, sizes) = harness.take_call_sizes();
-    assert_eq!(sizes, [1, 4]);
-    harness.forwarder.on_no_room(refused[1], &harness.map);
-    assert!(harness.take_calls().0.is_empty());
-    harness.forwarder.end_backoff(refused[1]);
+    assert_eq!(sizes, [2, 4]);
+    harness.refuse_for_memory(refused[1], &[1; 4]);
     for count in [2, 4, 2] {
         let (ids, sizes) = harness.take_call_sizes();
         assert_eq!(sizes, [count]);
         harness.complete_call(ids[0], &vec![":1"; count.into()]);
     }
     assert_eq!(harness.take_replies().len(), 8);
+}
+
+#[test]
+fn a_long_wait_for_memory_leaves_the_whole_timeout_for_an_election() {
+    let mut harness = Harness::new();
+    harness.push_copy(1);
+    harness.push(1, 200, "A");
+    for _ in 0..5 {
+        let (ids, _) = harness.take_calls();
+        harness.advance_time(NO_QUORUM_TIMEOUT_MS / 2);
+        harness.refuse_for_memory(ids[0], &[1, 0]);
+    }
+    for _ in 0..2 {
+        let (ids, _) = harness.take_calls();
+        (harness.forwarder).on_call_done(ids[0], Outcome::Refused, &harness.map);
+        harness.advance_time(100);
+    }
+    assert!(harness.take_replies().is_empty());
+    assert_eq!(harness.take_call_sizes().1, [2]);
 }
 
 #[test]

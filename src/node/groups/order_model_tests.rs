@@ -287,7 +287,10 @@ impl Model {
             let index = self.random_below(self.responses.len());
             let (call, outcome) = self.responses.swap_remove(index);
             let backoff = match outcome {
-                Outcome::Refused if call % 2 == 0 => self.forwarder.on_no_room(call, &self.map),
+                Outcome::Refused if call % 2 == 0 => {
+                    let needs = [(); 16].map(|()| self.random_below(2) as u8);
+                    self.forwarder.on_no_room(call, &needs, &self.map)
+                }
                 outcome => self.forwarder.on_call_done(call, outcome, &self.map),
             };
             self.lock_backoffs.extend(backoff.map(|_| call));

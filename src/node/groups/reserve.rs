@@ -1,8 +1,8 @@
 //! A leader's reservations for the calls that other groups' nodes forward to it (see `order/reservations.rs`). Those
 //! nodes know neither this group's values nor its free memory.
 //!
-//! A call is admitted or refused as a whole. After a refusal, its sender puts fewer of the commands that may allocate
-//! much into each call (`forwarder.rs`). A call with only one of them waits as a local request does.
+//! A call is admitted or refused as a whole. A refusal names the commands that need a reservation, and the sender puts
+//! fewer of those into each call (`forwarder.rs`). A call with only one of them waits as a local request does.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::command::{Growth, decode_queued_command, transaction_args};
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::order::remote::{REQUEST_FLAG_DIVISIBLE, commands_of_request};
 use crate::node::order::reservations::{
-    Demand, Outlook, Reservation, Reservations, Room, SharedReservations,
+    Demand, Outlook, Requester, Reservation, Reservations, Room, SharedReservations,
 };
 use crate::rt;
 
@@ -35,8 +35,9 @@ struct Attached {
     memory: MemoryUsage,
 }
 
-/// The memory that a call may allocate is not available.
-pub(super) struct NoRoom;
+/// The memory that a call may allocate is not available. Holds a byte for each of its commands: 1 if that needs a
+/// reservation, otherwise 0.
+pub(super) struct NoRoom(pub Vec<u8>);
 
 /// A call's reservation. It ends when this is dropped, also with a call that is cancelled.
 pub(super) struct CallReservation {
@@ -58,7 +59,7 @@ impl CallReservations {
     /// Called once, before the cores serve clients.
     pub fn attach(&self, shared: Arc<SharedReservations>, memory: MemoryUsage) {
         self.attached.get_or_init(|| Attached {
-            reservations: RefCell::new(Reservations::new(shared)),
+            reservations: RefCell::new(Reservations::new(shared, Requester::OtherGroups)),
             memory,
         });
     }
@@ -96,7 +97,7 @@ impl CallReservations {
             follower_now_ms: None,
         };
         let mut reservations = attached.reservations.borrow_mut();
-        let (demand, prepared) = estimate(&reservations, request, &outlook);
+        let (demand, needs, prepared) = estimate(&reservations, request, &outlook);
         if demand.is_empty() {
             return Ok(None);
         }
@@ -107,7 +108,7 @@ impl CallReservations {
         };
         let reservation = reservations.reserve(demand, room, clock::monotonic_ms());
         Ok(Some(CallReservation {
-            reservation: Some(reservation.ok_or(NoRoom)?),
+            reservation: Some(reservation.ok_or(NoRoom(needs))?),
             owner: self.clone(),
             prepared,
         }))
@@ -121,37 +122,42 @@ impl CallReservations {
     }
 }
 
-/// The demand of a request's commands, and the attempts that they prepare.
+/// The demand of a request's commands, which of them contribute to it (see [`NoRoom`]), and the attempts that those
+/// prepare.
 fn estimate(
     reservations: &Reservations,
     request: &[u8],
     outlook: &Outlook<'_>,
-) -> (Demand, Vec<AttemptId>) {
-    let (mut demand, mut prepared) = (Demand::default(), Vec::new());
+) -> (Demand, Vec<u8>, Vec<AttemptId>) {
+    let (mut demand, mut needs, mut prepared) = (Demand::default(), Vec::new(), Vec::new());
     let (mut spans, mut inner_spans) = (Vec::new(), Vec::new());
-    let commands = commands_of_request(request).into_iter().flatten();
-    for command in commands.filter(|command| Growth::may_be_in(command)) {
-        let Some((spec, db, args)) = decode_queued_command(command, &mut spans) else {
+    for command in commands_of_request(request).into_iter().flatten() {
+        let decoded =
+            Growth::may_be_in(command).then(|| decode_queued_command(command, &mut spans));
+        let Some((spec, db, args)) = decoded.flatten() else {
+            needs.push(0);
             continue;
         };
-        demand.start_next_request();
-        let Some(transaction) = transaction_args(spec, args) else {
-            reservations.add_command(&mut demand, (spec, db, args), outlook);
-            continue;
-        };
-        for queued in transaction
-            .iter_from(2)
-            .filter(|one| Growth::may_be_in(one))
-        {
-            if let Some(queued) = decode_queued_command(queued, &mut inner_spans) {
-                reservations.add_command(&mut demand, queued, outlook);
+        match transaction_args(spec, args) {
+            None => reservations.add_command(&mut demand, (spec, db, args), outlook),
+            Some(transaction) => {
+                for queued in transaction
+                    .iter_from(2)
+                    .filter(|one| Growth::may_be_in(one))
+                {
+                    if let Some(queued) = decode_queued_command(queued, &mut inner_spans) {
+                        reservations.add_command(&mut demand, queued, outlook);
+                    }
+                }
             }
         }
-        if spec.id == PREPARE_ID {
+        let needs_memory = demand.end_request();
+        needs.push(needs_memory.into());
+        if needs_memory && spec.id == PREPARE_ID {
             prepared.extend(StepHead::decode(args.get(1)).map(|head| head.attempt.id));
         }
     }
-    (demand, prepared)
+    (demand, needs, prepared)
 }
 
 impl CallReservation {

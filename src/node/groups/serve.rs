@@ -9,7 +9,7 @@
 //! | u8 | status. 0: executed; 1: rejected; 2: outcome unknown; 3: rejected, and only an error text follows; 4: rejected for lack of memory (`reserve.rs`) |
 //! | u64 | the revision of the shared catalog (settings, users, scripts) if the commands changed it, otherwise 0 |
 //! | u32, bytes | length of the group map, and the map; empty unless the sender's map is evidently outdated |
-//! | remaining bytes | the commands' replies, in the format that `order::remote` describes |
+//! | remaining bytes | the commands' replies, in the format that `order::remote` describes; after status 4, see `NoRoom` |
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -89,8 +89,8 @@ impl ForwardedCommandServer {
             .admit_locks(commands.clone(), sender)
             .and_then(|request| self.check_admission(request));
         let reservation = match request.as_ref().map(|one| self.reservations.reserve(one)) {
-            Some(Err(NoRoom)) => {
-                return Box::pin(ready(self.build_response(STATUS_NO_ROOM, 0, false, &[])));
+            Some(Err(NoRoom(needs))) => {
+                return Box::pin(ready(self.build_response(STATUS_NO_ROOM, 0, false, &needs)));
             }
             Some(Ok(reservation)) => reservation,
             None => None,

@@ -7,12 +7,15 @@
 //! - A reservation only delays other such requests. The leader's verdict alone refuses a write (`core/oom.rs`).
 //! - A request is admitted while this node's reservations are within its share of the free memory, so only the last
 //!   one of each node exceeds the limit, as far as the estimates hold.
+//! - This node's clients and the calls that it serves may each have one reservation whatever the others hold. Otherwise
+//!   the clients, who ask more often, would take all the room.
 //! - A reservation ends with its request's reply, or with its client.
 //! - Only a node that holds a request's keys estimates it. For a request from another group, that is the leader that
 //!   serves it (`groups/reserve.rs`).
 //! - No request waits for a usage that does not fall: after `RESERVATION_SETTLE_MS`, that usage counts as the limit.
 //!
-//! No estimate foresees that a script will allocate more than it used to.
+//! The estimates miss a script that allocates more than it used to and, on a follower, the values that were written
+//! through other nodes within the last `RESERVATION_LAG_MS_MAX`.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -22,15 +25,15 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::clock;
 use crate::base::limits::{
-    BLOOM_RESERVED_BYTES_PER_ITEM, JSON_DOCUMENT_BYTES_MAX, RESERVATION_BYTES_MIN,
-    RESERVATION_KEYS_MAX, RESERVATION_LAG_MS_MAX, RESERVATION_SETTLE_MS, RESERVATION_SLACK_DIVISOR,
-    RESERVATION_WORST_CASE_DIVISOR,
+    BLOOM_RESERVED_BYTES_PER_ITEM, JSON_DOCUMENT_BYTES_MAX, LARGE_ENTRY_BYTES_MIN,
+    RESERVATION_BYTES_MIN, RESERVATION_KEYS_MAX, RESERVATION_LAG_MS_MAX, RESERVATION_SETTLE_MS,
+    RESERVATION_SLACK_DIVISOR, RESERVATION_WORST_CASE_DIVISOR,
 };
 use crate::base::sync::Mutex;
 use crate::catalog::Catalog;
 use crate::client::Clients;
 use crate::command::{Growth, ScriptId, Spec, names_unknown_script};
-use crate::data::keyspace::{Keyspace, size_hint};
+use crate::data::keyspace::{Keyspace, large_entry_bytes, size_hint};
 use crate::net::resp::Args;
 
 use super::memory_usage::MemoryUsage;
@@ -43,6 +46,8 @@ pub struct SharedReservations {
     freed_bytes: AtomicU64,
     /// For each core, a bound on the size of its shard's values.
     value_bytes_max: Vec<AtomicUsize>,
+    /// The hash seed of the shards' keyspaces.
+    hash_seed: AtomicU64,
     /// About the timestamp of the last entry that the shards have been sent.
     applied_ms: AtomicU64,
     pub script_growth: ScriptGrowth,
@@ -54,6 +59,7 @@ impl SharedReservations {
             ledger: Mutex::default(),
             freed_bytes: AtomicU64::new(0),
             value_bytes_max: (0..cores).map(|_| AtomicUsize::new(0)).collect(),
+            hash_seed: AtomicU64::new(0),
             applied_ms: AtomicU64::new(0),
             script_growth: ScriptGrowth::default(),
         })
@@ -80,9 +86,17 @@ pub struct Outlook<'a> {
     pub follower_now_ms: Option<u64>,
 }
 
+/// Whose requests a [`Reservations`] admits.
+#[derive(Clone, Copy)]
+pub enum Requester {
+    Clients,
+    OtherGroups,
+}
+
 #[derive(Default)]
 struct Ledger {
-    reserved_bytes: u64,
+    /// By [`Requester`].
+    reserved_bytes: [u64; 2],
     /// The lowest usage since reservations resumed after a pause.
     baseline_bytes: u64,
     /// When the last reservation ended, on the monotonic clock.
@@ -93,7 +107,13 @@ struct Ledger {
 
 impl Ledger {
     /// Reserves `bytes`, unless the request must wait. The first `leading_bytes` of them must fit.
-    fn reserve(&mut self, bytes: u64, leading_bytes: u64, room: Room, now_ms: u64) -> bool {
+    fn reserve(
+        &mut self,
+        (requester, bytes): (Requester, u64),
+        leading_bytes: u64,
+        room: Room,
+        now_ms: u64,
+    ) -> bool {
         let Room {
             used_bytes,
             limit_bytes,
@@ -101,24 +121,29 @@ impl Ledger {
         } = room;
         // Until then, the verdict or the eviction that the last request has caused may still be on its way.
         let is_settled = |released_ms| now_ms >= released_ms + RESERVATION_SETTLE_MS;
-        let is_idle = self.reserved_bytes == 0 && self.released_ms.is_none_or(is_settled);
+        let total_bytes: u64 = self.reserved_bytes.iter().sum();
+        let is_idle = total_bytes == 0 && self.released_ms.is_none_or(is_settled);
         if is_idle || used_bytes < self.baseline_bytes {
             self.baseline_bytes = used_bytes;
         }
         let ceiling_bytes = limit_bytes
             .max(self.baseline_bytes)
             .saturating_add(limit_bytes / RESERVATION_SLACK_DIVISOR);
-        let reserved_by_all =
-            (self.reserved_bytes.saturating_add(leading_bytes)).saturating_mul(1 + other_members);
+        let own_bytes = &mut self.reserved_bytes[requester as usize];
+        let counted_bytes = match (*own_bytes, leading_bytes) {
+            (0, 0) => 0,
+            _ => total_bytes.saturating_add(leading_bytes),
+        };
+        let reserved_by_all = counted_bytes.saturating_mul(1 + other_members);
         let has_room = used_bytes.saturating_add(reserved_by_all) <= ceiling_bytes;
         if has_room {
-            self.reserved_bytes += bytes;
+            *own_bytes += bytes;
         }
         has_room
     }
 
-    fn release(&mut self, bytes: u64, now_ms: u64) {
-        self.reserved_bytes -= bytes;
+    fn release(&mut self, (requester, bytes): (Requester, u64), now_ms: u64) {
+        self.reserved_bytes[requester as usize] -= bytes;
         self.released_ms = Some(now_ms);
     }
 }
@@ -126,10 +151,11 @@ impl Ledger {
 /// What one request may allocate, or several that are admitted together.
 #[derive(Default)]
 pub struct Demand {
-    bytes: usize,
-    /// The part of `bytes` that the requests before the current one need.
+    /// What the requests before the current one need.
     earlier_bytes: usize,
-    /// The part of `bytes` before the last request that needs any. Only that request may exceed the limit.
+    /// What the current one needs.
+    bytes: usize,
+    /// The part of the total before the last request that needs any. Only that request may exceed the limit.
     leading_bytes: usize,
     /// The hash of each key that it extends, with the new size.
     sizes: HashMap<u64, usize>,
@@ -142,12 +168,21 @@ pub struct Demand {
 
 impl Demand {
     pub fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.total_bytes() == 0
     }
 
-    /// The commands that are added from now on belong to another request.
-    pub fn start_next_request(&mut self) {
-        self.earlier_bytes = self.bytes;
+    fn total_bytes(&self) -> usize {
+        self.earlier_bytes.saturating_add(self.bytes)
+    }
+
+    /// Ends one of several requests. Returns whether that one needs memory.
+    pub fn end_request(&mut self) -> bool {
+        let needs_memory = self.bytes > 0;
+        if needs_memory {
+            self.leading_bytes = self.earlier_bytes;
+            (self.earlier_bytes, self.bytes) = (self.total_bytes(), 0);
+        }
+        needs_memory
     }
 }
 
@@ -177,6 +212,7 @@ impl ClientReservation {
 /// The reservations of one core's clients, or of the calls that a leader serves.
 pub struct Reservations {
     shared: Arc<SharedReservations>,
+    requester: Requester,
     /// Oldest first, which is about the order of the replies.
     of_clients: VecDeque<ClientReservation>,
     /// The reservations that have not ended.
@@ -195,9 +231,10 @@ pub struct Reservations {
 }
 
 impl Reservations {
-    pub fn new(shared: Arc<SharedReservations>) -> Reservations {
+    pub fn new(shared: Arc<SharedReservations>, requester: Requester) -> Reservations {
         Reservations {
             shared,
+            requester,
             of_clients: VecDeque::new(),
             held_count: 0,
             recent_sizes: HashMap::new(),
@@ -227,7 +264,9 @@ impl Reservations {
             Some(growth) => {
                 let key = (db, args.try_get(1).unwrap_or_default());
                 let memory = (|| outlook.memory.bytes(), outlook.limit_bytes);
-                self.add_to(demand, growth, key, memory);
+                self.add_to(demand, growth, key, memory, || {
+                    self.largest_key_bytes(spec, args)
+                });
                 // The request runs alone. This node has caught up when it replies.
                 if growth.depends_on_values() && outlook.follower_now_ms.is_some_and(is_behind) {
                     demand.bytes = usize::MAX;
@@ -236,13 +275,23 @@ impl Reservations {
         }
     }
 
-    /// `key` is the command's first argument.
+    /// A bound on the values at a command's keys; `None` if they are all small.
+    fn largest_key_bytes(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
+        let (seed, mut bytes) = (self.shared.hash_seed.load(Relaxed), None);
+        spec.for_each_key(args, |at| {
+            bytes = bytes.max(large_entry_bytes(seed, args.get(at)))
+        });
+        bytes
+    }
+
+    /// Adds the estimate for `growth`. `key` is the command's first argument.
     fn add_to(
         &self,
         demand: &mut Demand,
         growth: Growth,
         (db, key): (u8, &[u8]),
         (used_bytes, limit_bytes): (impl FnOnce() -> u64, u64),
+        largest_key_bytes: impl FnOnce() -> Option<usize>,
     ) {
         let pending_bytes = self.held_size_max.max(demand.size_max);
         let worst_case_min = (limit_bytes / RESERVATION_WORST_CASE_DIVISOR) as usize;
@@ -250,12 +299,14 @@ impl Reservations {
         let bytes = match growth {
             Growth::Copies(count) => {
                 let stored = self.shared.value_bytes_max.iter();
+                let stored_max = stored.fold(0, |max, one| max.max(one.load(Relaxed)));
+                let large_bytes = largest_key_bytes().map_or(0, |bytes| bytes.min(stored_max));
+                demand.size_max = demand.size_max.max(large_bytes);
                 // A pipelined write may add a layer to the copy of a filter, which has no hint yet.
                 let layer_bytes = size_hint(key).unwrap_or(0);
                 count
-                    .saturating_mul(
-                        stored.fold(pending_bytes, |max, one| max.max(one.load(Relaxed))),
-                    )
+                    .saturating_mul(large_bytes.max(pending_bytes))
+                    .max(unless_small(count * stored_max.min(LARGE_ENTRY_BYTES_MIN)))
                     .saturating_add(layer_bytes)
             }
             Growth::Script(script) => {
@@ -286,7 +337,6 @@ impl Reservations {
         };
         if bytes >= RESERVATION_BYTES_MIN {
             demand.bytes = demand.bytes.saturating_add(bytes);
-            demand.leading_bytes = demand.earlier_bytes;
         }
     }
 
@@ -328,12 +378,13 @@ impl Reservations {
     /// Returns `None` if the requests must wait, or need too much to be admitted together.
     pub fn reserve(&mut self, demand: Demand, room: Room, now_ms: u64) -> Option<Reservation> {
         // More than the limit would delay no further request.
-        let bytes = (demand.bytes as u64).min(room.limit_bytes.saturating_mul(2));
+        let bytes = (demand.total_bytes() as u64).min(room.limit_bytes.saturating_mul(2));
         let mut ledger = self.shared.ledger.lock();
         let freed_bytes = ledger.peak_bytes.saturating_sub(room.used_bytes);
         ledger.peak_bytes -= freed_bytes;
         self.shared.freed_bytes.fetch_add(freed_bytes, Relaxed);
-        if !ledger.reserve(bytes, demand.leading_bytes as u64, room, now_ms) {
+        let leading_bytes = demand.leading_bytes as u64;
+        if !ledger.reserve((self.requester, bytes), leading_bytes, room, now_ms) {
             return None;
         }
         drop(ledger);
@@ -359,7 +410,7 @@ impl Reservations {
             self.held_layers.remove(hash);
         }
         let mut ledger = self.shared.ledger.lock();
-        ledger.release(reservation.bytes, clock::monotonic_ms());
+        ledger.release((self.requester, reservation.bytes), clock::monotonic_ms());
         ledger.peak_bytes = ledger.peak_bytes.max(used_bytes);
         self.recent_peak_bytes = self.recent_peak_bytes.max(used_bytes);
         self.held_count -= 1;
@@ -403,6 +454,10 @@ impl Reservations {
         if bytes != published.load(Relaxed) {
             published.store(bytes, Relaxed);
         }
+        let seed = keyspace.databases().next().map_or(0, |db| db.hash_seed());
+        if seed != self.shared.hash_seed.load(Relaxed) {
+            self.shared.hash_seed.store(seed, Relaxed);
+        }
     }
 
     /// Forgets the sizes of keys, which may have been deleted since.
@@ -444,7 +499,9 @@ mod tests {
             },
         );
         assert_eq!(
-            (0..30).filter(|_| ledger.reserve(130, 0, room, 0)).count(),
+            (0..30)
+                .filter(|_| ledger.reserve((Requester::Clients, 130), 0, room, 0))
+                .count(),
             2
         );
     }
@@ -452,36 +509,64 @@ mod tests {
     #[test]
     fn only_the_last_admitted_request_exceeds_the_limit() {
         let mut ledger = Ledger::default();
-        let admitted = (0..30).filter(|_| ledger.reserve(130, 0, Room::alone(50), 0));
+        let admitted =
+            (0..30).filter(|_| ledger.reserve((Requester::Clients, 130), 0, Room::alone(50), 0));
         assert_eq!(admitted.count(), 5);
-        ledger.release(650, 10);
+        ledger.release((Requester::Clients, 650), 10);
         // The requests have allocated what they reserved, and the verdict has not arrived yet.
-        assert!(!ledger.reserve(130, 0, Room::alone(700), 11));
+        assert!(!ledger.reserve((Requester::Clients, 130), 0, Room::alone(700), 11));
         // They have not.
-        assert!(ledger.reserve(130, 0, Room::alone(50), 11));
+        assert!(ledger.reserve((Requester::Clients, 130), 0, Room::alone(50), 11));
+    }
+
+    #[test]
+    fn clients_that_hold_all_the_room_leave_one_reservation_to_other_groups() {
+        let mut ledger = Ledger::default();
+        let mut count_admitted = |requester| {
+            let is_admitted = |_: &_| ledger.reserve((requester, 130), 0, Room::alone(50), 0);
+            (0..30).filter(is_admitted).count()
+        };
+        assert_eq!(count_admitted(Requester::Clients), 5);
+        assert_eq!(count_admitted(Requester::OtherGroups), 1);
     }
 
     #[test]
     fn a_usage_that_stays_above_the_limit_delays_requests_only_once() {
         let mut ledger = Ledger::default();
-        assert!(ledger.reserve(1, 0, Room::alone(600), 0));
-        ledger.release(1, 0);
-        assert!(!ledger.reserve(1, 0, Room::alone(700), RESERVATION_SETTLE_MS - 1));
+        assert!(ledger.reserve((Requester::Clients, 1), 0, Room::alone(600), 0));
+        ledger.release((Requester::Clients, 1), 0);
+        assert!(!ledger.reserve(
+            (Requester::Clients, 1),
+            0,
+            Room::alone(700),
+            RESERVATION_SETTLE_MS - 1
+        ));
         for _ in 0..100 {
-            assert!(ledger.reserve(1, 0, Room::alone(700), RESERVATION_SETTLE_MS));
-            ledger.release(1, RESERVATION_SETTLE_MS);
+            assert!(ledger.reserve(
+                (Requester::Clients, 1),
+                0,
+                Room::alone(700),
+                RESERVATION_SETTLE_MS
+            ));
+            ledger.release((Requester::Clients, 1), RESERVATION_SETTLE_MS);
         }
     }
 
     #[test]
     fn a_script_runs_alone_at_first_and_then_reserves_what_it_has_lately_added() {
         let shared = SharedReservations::new(1);
-        let reservations = Reservations::new(shared.clone());
+        let reservations = Reservations::new(shared.clone(), Requester::Clients);
         let request = OwnedArgs::new([&b"fcall"[..], b"f", b"0"]);
         let script = ScriptId::of(resolve(request.args()).unwrap(), request.args()).unwrap();
         let demand = || {
             let mut demand = Demand::default();
-            reservations.add_to(&mut demand, Growth::Script(script), (0, b""), (|| 0, 640));
+            reservations.add_to(
+                &mut demand,
+                Growth::Script(script),
+                (0, b""),
+                (|| 0, 640),
+                || None,
+            );
             demand.bytes
         };
         assert_eq!(demand(), usize::MAX);
@@ -497,12 +582,13 @@ mod tests {
     #[test]
     fn of_several_requests_only_the_last_may_exceed_the_limit() {
         let is_admitted = |sizes: &[usize]| {
-            let mut reservations = Reservations::new(SharedReservations::new(1));
+            let mut reservations =
+                Reservations::new(SharedReservations::new(1), Requester::Clients);
             let mut demand = Demand::default();
             for (key, size) in (0..).zip(sizes) {
-                demand.start_next_request();
                 let growth = Growth::To(size << 20);
-                reservations.add_to(&mut demand, growth, (0, &[key]), (|| 0, 1 << 30));
+                reservations.add_to(&mut demand, growth, (0, &[key]), (|| 0, 1 << 30), || None);
+                assert_eq!(demand.end_request(), *size > 0);
             }
             reservations.reserve(demand, EMPTY, 0).is_some()
         };
@@ -514,7 +600,7 @@ mod tests {
     #[test]
     fn a_key_reserves_its_size_again_if_another_core_has_refilled_the_freed_memory() {
         let shared = SharedReservations::new(2);
-        let mut cores = [(); 2].map(|()| Reservations::new(shared.clone()));
+        let mut cores = [(); 2].map(|()| Reservations::new(shared.clone(), Requester::Clients));
         let demand = |core: &Reservations, used_bytes| {
             let mut demand = Demand::default();
             core.add_to(
@@ -522,6 +608,7 @@ mod tests {
                 Growth::To(3 << 20),
                 (0, b"key"),
                 (|| used_bytes, 1 << 30),
+                || None,
             );
             demand
         };
@@ -536,7 +623,7 @@ mod tests {
 
     #[test]
     fn a_key_reserves_its_size_once_per_tick_unless_memory_was_freed() {
-        let mut reservations = Reservations::new(SharedReservations::new(1));
+        let mut reservations = Reservations::new(SharedReservations::new(1), Requester::Clients);
         let demand = |reservations: &Reservations, sizes: &[usize]| {
             let mut demand = Demand::default();
             for size in sizes {
@@ -545,6 +632,7 @@ mod tests {
                     Growth::To(size << 20),
                     (0, b"key"),
                     (|| 0, 1 << 30),
+                    || None,
                 );
             }
             demand

@@ -2,8 +2,6 @@
 //!
 //! Each check must be the last before its request is submitted, because the reservation ends with the client's next reply.
 
-use std::time::Duration;
-
 use crate::base::clock;
 use crate::client::{Client, Request};
 use crate::command::session::Transaction;
@@ -79,16 +77,25 @@ fn reserve_demand(engine: &mut Engine, client: &mut Client, id: u64, demand: Dem
     };
     let reservations = &mut engine.reservations;
     let Some(reservation) = reservations.reserve(demand, room, clock::monotonic_ms()) else {
-        let timeout = Duration::from_millis(engine.config.no_quorum_timeout_ms());
-        let has_timed_out =
-            (client.postponed_since).is_some_and(|since| since.elapsed() >= timeout);
-        // Otherwise the waiting requests would time out one after the other.
-        if has_timed_out && !engine.has_quorum() {
-            client.backlog.mark_overdue();
-        }
+        mark_overdue_after_outage(engine, client);
         engine.poll_for_memory();
         return false;
     };
     reservations.hold_until_reply(reservation, id, client.next_reply_seq());
     true
+}
+
+/// Ends the wait of a request that has been without a quorum for its whole timeout. Otherwise the waiting requests
+/// would time out one after the other.
+fn mark_overdue_after_outage(engine: &mut Engine, client: &mut Client) {
+    let now_ms = clock::monotonic_ms();
+    if engine.has_quorum() {
+        engine.admission.oom.last_wait_with_quorum_ms = now_ms;
+        return;
+    }
+    let waited_ms = (client.postponed_since).map_or(0, |since| since.elapsed().as_millis() as u64);
+    let outage_ms = now_ms - engine.admission.oom.last_wait_with_quorum_ms;
+    if waited_ms.min(outage_ms) >= engine.config.no_quorum_timeout_ms() {
+        client.backlog.mark_overdue();
+    }
 }

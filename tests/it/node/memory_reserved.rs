@@ -334,6 +334,31 @@ fn the_members_of_a_group_share_its_free_memory() {
 }
 
 #[test]
+fn copies_of_a_value_that_has_grown_or_was_just_renamed_stop_at_maxmemory() {
+    let server = Server::with_cores(4, &["--maxmemory", "64mb"]);
+    let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    let part = "x".repeat(100_000);
+    for (grow, first) in [
+        ("APPEND value", "PING"),
+        ("RPUSH value", "PING"),
+        ("RPUSH old", "RENAME old value"),
+    ] {
+        reset(&mut client, &[]);
+        for _ in 0..130 {
+            client.run(&format!("{grow} {part}")).int();
+        }
+        let copies = Vec::from_iter((0..CLIENTS).map(|n| format!("COPY value {n}")));
+        let lines = Vec::from_iter([first].into_iter().chain(copies.iter().map(String::as_str)));
+        let replies = client.pipeline(&lines).unwrap();
+        let count = replies[1..]
+            .iter()
+            .filter(|one| !one.is_error("OOM"))
+            .count();
+        assert!((1..=6).contains(&count), "{grow}: {count}");
+    }
+}
+
+#[test]
 fn a_reservation_refuses_no_request_that_fits() {
     let server = Server::start(&["--maxmemory", "64mb"]);
     let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();

@@ -28,7 +28,7 @@ use crate::rt::memory::{prefetch, round_up_to_size_class};
 
 use super::entry::{Entry, EntryRef};
 use bucket::{BUCKET_SLOTS, Bucket};
-use hash::KeyHasher;
+pub(super) use hash::KeyHasher;
 use segment::{BUCKETS_AFTER_SPLIT, BUCKETS_BEFORE_SPLIT, Segment, SlotIndex, hash_each_entry};
 
 /// Sibling segments merge when together they hold at most this many entries: half the merged segment's capacity, and
