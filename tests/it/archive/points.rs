@@ -90,6 +90,10 @@ fn ten_points_restore(
         };
         eventually("a quiet point", || {
             let (before, time_ms) = (exported(), quiet_point());
+            // An entry that is stamped before the point may not have committed yet, as when an fsync is slow.
+            for tag in ["a", "b", "c", "d"] {
+                await_reply(&cluster, 0, &format!("DEL {{{tag}}}missing"), ":0");
+            }
             (before == exported())
                 .then(|| points.push((time_ms, before)))
                 .is_some()
