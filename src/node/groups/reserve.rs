@@ -93,7 +93,7 @@ impl CallReservations {
             catalog: &self.node.catalog(),
             memory: &attached.memory,
             limit_bytes,
-            is_memory_full: &|| self.node.rpc().sequencer.is_memory_full(),
+            is_memory_full: self.node.rpc().sequencer.is_memory_full(),
             follower_now_ms: None,
         };
         let mut reservations = attached.reservations.borrow_mut();
@@ -130,7 +130,7 @@ fn estimate(
     outlook: &Outlook<'_>,
 ) -> (Demand, Vec<u8>, Vec<AttemptId>) {
     let (mut demand, mut needs, mut prepared) = (Demand::default(), Vec::new(), Vec::new());
-    let (mut spans, mut inner_spans) = (Vec::new(), Vec::new());
+    let mut spans = Vec::new();
     for command in commands_of_request(request).into_iter().flatten() {
         let decoded =
             Growth::may_be_in(command).then(|| decode_queued_command(command, &mut spans));
@@ -140,16 +140,7 @@ fn estimate(
         };
         match transaction_args(spec, args) {
             None => reservations.add_command(&mut demand, (spec, db, args), outlook),
-            Some(transaction) => {
-                for queued in transaction
-                    .iter_from(2)
-                    .filter(|one| Growth::may_be_in(one))
-                {
-                    if let Some(queued) = decode_queued_command(queued, &mut inner_spans) {
-                        reservations.add_command(&mut demand, queued, outlook);
-                    }
-                }
-            }
+            Some(exec) => reservations.add_transaction(&mut demand, exec.iter_from(2), outlook),
         }
         let needs_memory = demand.end_request();
         needs.push(needs_memory.into());

@@ -32,7 +32,7 @@ use crate::base::limits::{
 use crate::base::sync::Mutex;
 use crate::catalog::Catalog;
 use crate::client::Clients;
-use crate::command::{Growth, ScriptId, Spec, names_unknown_script};
+use crate::command::{Growth, ScriptId, Spec, decode_queued_command, names_unknown_script};
 use crate::data::keyspace::{Keyspace, large_entry_bytes, size_hint};
 use crate::net::resp::Args;
 
@@ -81,7 +81,7 @@ pub struct Outlook<'a> {
     pub memory: &'a MemoryUsage,
     pub limit_bytes: u64,
     /// The leader's verdict. A script is then refused as soon as it needs memory.
-    pub is_memory_full: &'a dyn Fn() -> bool,
+    pub is_memory_full: bool,
     /// On a follower, whose values may be outdated: the Unix time.
     pub follower_now_ms: Option<u64>,
 }
@@ -258,7 +258,7 @@ impl Reservations {
             None => {}
             // A script that will be refused needs nothing, and must not count as a small one afterwards.
             Some(Growth::Script(script))
-                if (outlook.is_memory_full)()
+                if outlook.is_memory_full
                     || self.shared.script_growth.estimate_bytes(script).is_none()
                         && names_unknown_script(outlook.catalog, spec, args) => {}
             Some(growth) => {
@@ -271,6 +271,21 @@ impl Reservations {
                 if growth.depends_on_values() && outlook.follower_now_ms.is_some_and(is_behind) {
                     demand.bytes = usize::MAX;
                 }
+            }
+        }
+    }
+
+    /// Adds the encoded commands of a transaction to its demand.
+    pub fn add_transaction<'a>(
+        &self,
+        demand: &mut Demand,
+        commands: impl Iterator<Item = &'a [u8]>,
+        outlook: &Outlook<'_>,
+    ) {
+        let mut spans = Vec::new();
+        for queued in commands.filter(|queued| Growth::may_be_in(queued)) {
+            if let Some(command) = decode_queued_command(queued, &mut spans) {
+                self.add_command(demand, command, outlook);
             }
         }
     }

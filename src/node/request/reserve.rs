@@ -4,9 +4,8 @@
 
 use crate::base::clock;
 use crate::client::{Client, Request};
+use crate::command::Growth;
 use crate::command::session::Transaction;
-use crate::command::{Growth, Spec, decode_queued_command};
-use crate::net::resp::Args;
 use crate::node::core::engine::Engine;
 use crate::node::order::reservations::{Demand, Outlook, Room};
 
@@ -29,7 +28,8 @@ fn reserve_for_command(
     Request { id, spec, args }: Request<'_>,
 ) -> bool {
     let mut demand = Demand::default();
-    add_demand(engine, &mut demand, (spec, client.session.db, args));
+    let command = (spec, client.session.db, args);
+    (engine.reservations).add_command(&mut demand, command, &outlook(engine));
     reserve_demand(engine, client, id, demand)
 }
 
@@ -43,26 +43,20 @@ pub(super) fn reserve_memory_for_transaction(
     if engine.memory_limit_bytes() == 0 || !transaction.has_writes {
         return true;
     }
-    let (mut demand, mut spans) = (Demand::default(), Vec::new());
-    for queued in &transaction.queued_commands {
-        if Growth::may_be_in(queued)
-            && let Some(command) = decode_queued_command(queued, &mut spans)
-        {
-            add_demand(engine, &mut demand, command);
-        }
-    }
+    let mut demand = Demand::default();
+    let commands = transaction.queued_commands.iter().map(|queued| &queued[..]);
+    (engine.reservations).add_transaction(&mut demand, commands, &outlook(engine));
     reserve_demand(engine, client, id, demand)
 }
 
-fn add_demand(engine: &Engine, demand: &mut Demand, command: (&Spec, u8, Args<'_>)) {
-    let outlook = Outlook {
+fn outlook(engine: &Engine) -> Outlook<'_> {
+    Outlook {
         catalog: &engine.catalog,
         memory: &engine.memory,
         limit_bytes: engine.memory_limit_bytes(),
-        is_memory_full: &|| engine.is_memory_full(),
+        is_memory_full: engine.is_memory_full(),
         follower_now_ms: (!engine.is_leader_with_quorum()).then_some(engine.now_ms),
-    };
-    engine.reservations.add_command(demand, command, &outlook);
+    }
 }
 
 fn reserve_demand(engine: &mut Engine, client: &mut Client, id: u64, demand: Demand) -> bool {

@@ -146,18 +146,22 @@ fn concurrent_requests_that_multiply_stored_values_stop_at_maxmemory() {
 /// A script that allocates 13 MB, without spaces.
 const SCRIPT: &str = "redis.call('setbit',KEYS[1],104000000,1)";
 
+/// Loads [`SCRIPT`] as the function `f`.
+fn load_function(control: &mut Connection) {
+    let library = format!("#!lua name=l\nredis.register_function('f',function(KEYS){SCRIPT}end)");
+    control
+        .send(&command(&["FUNCTION", "LOAD", &library]))
+        .unwrap();
+    assert_eq!(control.reply().unwrap().text(), "l");
+}
+
 #[test]
 fn concurrent_scripts_that_allocate_much_stop_at_maxmemory() {
     for cores in [1, 4] {
         let server = Server::with_cores(cores, &["--maxmemory", "64mb"]);
         let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
         let mut control = connect();
-        let library =
-            format!("#!lua name=l\nredis.register_function('f',function(KEYS){SCRIPT}end)");
-        control
-            .send(&command(&["FUNCTION", "LOAD", &library]))
-            .unwrap();
-        assert_eq!(control.reply().unwrap().text(), "l");
+        load_function(&mut control);
         control.send(&command(&["SCRIPT", "LOAD", SCRIPT])).unwrap();
         let sha = control.reply().unwrap().text().to_string();
         // As a client does before it loads a script.
@@ -214,6 +218,7 @@ fn outside_and_inside() -> (Cluster, usize, usize) {
 #[test]
 fn requests_for_another_group_stop_at_its_maxmemory() {
     let (cluster, outside, _) = outside_and_inside();
+    load_function(&mut cluster.connect(outside));
     let in_group = |line: &str| line.replace('@', "{a}@");
     let copy = ["SETRANGE {a}source 13000000 a".to_string()];
     let mut cases = multiplying_requests();
@@ -224,8 +229,12 @@ fn requests_for_another_group_stop_at_its_maxmemory() {
     );
     cases.extend([
         (copy.to_vec(), "COPY {a}source @".into()),
+        // The script's first run, and a later one.
         (Vec::new(), format!("EVAL {SCRIPT} 1 @")),
         (Vec::new(), format!("EVAL {SCRIPT} 1 @")),
+        // The same for a function.
+        (Vec::new(), "FCALL f 1 @".into()),
+        (Vec::new(), "FCALL f 1 @".into()),
     ]);
     for (setup, request) in cases {
         let setup = Vec::from_iter(setup.iter().map(|line| in_group(line)));
@@ -237,7 +246,7 @@ fn requests_for_another_group_stop_at_its_maxmemory() {
 #[test]
 fn transactions_over_two_groups_stop_at_the_maxmemory_of_each() {
     let (cluster, outside, _) = outside_and_inside();
-    // Each client has slots of its own, so the transactions do not wait for each other's locks.
+    // In the first request, each client has slots of its own, so no lock makes the transactions take turns.
     for request in [
         "MULTI, SETBIT @ 104000000 1, SET @:a 1, SET @:b 1, SET @:c 1, EXEC",
         "MULTI, SETBIT {b}@ 104000000 1, SET {a}@ 1, EXEC",
