@@ -46,12 +46,14 @@ impl Engine {
                 self.run_reads(from, &reads, clients);
             }
         }
-        let fresh_as_of_ms = self.freshness.published_ms();
+        let (fresh_as_of_ms, sent_ms) =
+            (self.freshness.published_ms(), self.reservations.sent_ms());
         // The bound ends the loop even if other cores keep sending.
         for _ in 0..self.outbox.mailbox.mesh.backlog_max() {
             let Some((from, message)) = self.outbox.mailbox.mesh.receive() else {
                 if !self.has_apply_backlog() {
                     self.freshness.on_applied(fresh_as_of_ms);
+                    self.reservations.on_caught_up(self.core, sent_ms);
                 }
                 break;
             };
@@ -206,7 +208,7 @@ impl Engine {
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
                 self.publish_freshness(&sequencer);
-                (self.reservations).publish_applied_time(sequencer.last_stamp_ms());
+                self.publish_sent_time(&sequencer);
                 did_work |= self.announce_progress();
                 break;
             };
@@ -277,6 +279,20 @@ impl Engine {
                 mesh.send_without_waking(core, Message::Deliver(delivery.clone()));
             }
             other_cores(self.router.shards_to_wake(quiet)).for_each(|core| mesh.wake(core));
+        }
+    }
+
+    /// Tells a follower's reservations what the shards have been sent. Call it only once the sequencer's output is drained.
+    #[inline]
+    fn publish_sent_time(&mut self, sequencer: &Sequencer) {
+        if self.memory_limit_bytes() > 0
+            && !self.is_leader_with_quorum()
+            && self
+                .reservations
+                .publish_sent_time(sequencer.last_stamp_ms())
+        {
+            let others = (0..self.layout.cores).filter(|core| *core != self.core);
+            others.for_each(|core| self.outbox.mailbox.mesh.wake(core));
         }
     }
 

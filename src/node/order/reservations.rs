@@ -19,7 +19,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -48,8 +49,10 @@ pub struct SharedReservations {
     value_bytes_max: Vec<AtomicUsize>,
     /// The hash seed of the shards' keyspaces.
     hash_seed: AtomicU64,
-    /// About the timestamp of the last entry that the shards have been sent.
-    applied_ms: AtomicU64,
+    /// On a follower: about the timestamp of the last entry that the shards have been sent.
+    sent_ms: AtomicU64,
+    /// For each core, the last `sent_ms` that it has caught up with. Its size hints are at least that recent.
+    applied_ms: Vec<AtomicU64>,
     pub script_growth: ScriptGrowth,
 }
 
@@ -60,7 +63,8 @@ impl SharedReservations {
             freed_bytes: AtomicU64::new(0),
             value_bytes_max: (0..cores).map(|_| AtomicUsize::new(0)).collect(),
             hash_seed: AtomicU64::new(0),
-            applied_ms: AtomicU64::new(0),
+            sent_ms: AtomicU64::new(0),
+            applied_ms: (0..cores).map(|_| AtomicU64::new(0)).collect(),
             script_growth: ScriptGrowth::default(),
         })
     }
@@ -252,8 +256,10 @@ impl Reservations {
         (spec, db, args): (&Spec, u8, Args<'_>),
         outlook: &Outlook<'_>,
     ) {
-        let is_behind =
-            |now_ms: u64| now_ms > self.shared.applied_ms.load(Relaxed) + RESERVATION_LAG_MS_MAX;
+        let is_behind = |now_ms: u64| {
+            let mut cores = self.shared.applied_ms.iter();
+            cores.any(|applied_ms| now_ms > applied_ms.load(Acquire) + RESERVATION_LAG_MS_MAX)
+        };
         match Growth::of(spec, args, outlook.catalog) {
             None => {}
             // A script that will be refused needs nothing, and must not count as a small one afterwards.
@@ -267,7 +273,7 @@ impl Reservations {
                 self.add_to(demand, growth, key, memory, || {
                     self.largest_key_bytes(spec, args)
                 });
-                // The request runs alone. This node has caught up when it replies.
+                // Such requests run alone until every shard has caught up.
                 if growth.depends_on_values() && outlook.follower_now_ms.is_some_and(is_behind) {
                     demand.bytes = usize::MAX;
                 }
@@ -451,13 +457,29 @@ impl Reservations {
         }
     }
 
-    /// Publishes the timestamp of the last entry that the shards have been sent.
+    /// Publishes the timestamp of the last entry that the shards have been sent, unless it has hardly changed. Returns
+    /// whether it did, so that the cores must be woken to [catch up](Reservations::on_caught_up).
     #[inline]
-    pub fn publish_applied_time(&self, stamp_ms: u64) {
-        let published = &self.shared.applied_ms;
-        // The cores share a cache line, so a small change is not written.
-        if stamp_ms.abs_diff(published.load(Relaxed)) > RESERVATION_LAG_MS_MAX / 8 {
-            published.store(stamp_ms, Relaxed);
+    pub fn publish_sent_time(&self, stamp_ms: u64) -> bool {
+        let has_changed = stamp_ms.abs_diff(self.sent_ms()) > RESERVATION_LAG_MS_MAX / 8;
+        if has_changed {
+            self.shared.sent_ms.store(stamp_ms, Release);
+        }
+        has_changed
+    }
+
+    #[inline]
+    pub fn sent_ms(&self) -> u64 {
+        self.shared.sent_ms.load(Acquire)
+    }
+
+    /// Records that `core` has applied all that it had been sent when it read `sent_ms`.
+    #[inline]
+    pub fn on_caught_up(&self, core: usize, sent_ms: u64) {
+        let published = &self.shared.applied_ms[core];
+        // The cores share a cache line, so an unchanged value is not written.
+        if sent_ms != published.load(Relaxed) {
+            published.store(sent_ms, Release);
         }
     }
 
@@ -592,6 +614,30 @@ mod tests {
         assert_eq!(demand(), 15 << 20);
         (0..90).for_each(|_| shared.script_growth.record(script, 1000));
         assert_eq!(demand(), 0);
+    }
+
+    #[test]
+    fn a_follower_trusts_its_values_only_once_every_core_has_caught_up() {
+        let reservations = Reservations::new(SharedReservations::new(2), Requester::Clients);
+        let request = OwnedArgs::new([&b"bf.add"[..], b"unhinted", b"item"]);
+        let runs_alone = || {
+            let outlook = Outlook {
+                catalog: &Catalog::default(),
+                memory: &MemoryUsage::Process,
+                limit_bytes: 1 << 30,
+                is_memory_full: false,
+                follower_now_ms: Some(10_000),
+            };
+            let (mut demand, spec) = (Demand::default(), resolve(request.args()).unwrap());
+            reservations.add_command(&mut demand, (spec, 0, request.args()), &outlook);
+            demand.bytes == usize::MAX
+        };
+        assert!(reservations.publish_sent_time(10_000));
+        for core in 0..2 {
+            assert!(runs_alone());
+            reservations.on_caught_up(core, reservations.sent_ms());
+        }
+        assert!(!runs_alone());
     }
 
     #[test]
