@@ -111,6 +111,8 @@ pub enum Feature {
     LoggedRuns,
     /// `REPLICAOF` exposes the keys of an unfinished full sync only after a confirmation, and no script runs on them.
     GuardedFullSync,
+    /// Unless they are set, `keyspace-scope` is `cluster` and `ordered-pipelines` is `yes`.
+    OneServerByDefault,
 }
 
 impl Feature {
@@ -167,6 +169,7 @@ impl Feature {
             | Feature::MarkedRestores
             | Feature::LoggedRuns
             | Feature::GuardedFullSync
+            | Feature::OneServerByDefault
             | Feature::NestedCustomCommands
             | Feature::OpenKeyRanges => FIFTH,
         }

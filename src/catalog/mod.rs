@@ -88,7 +88,10 @@ pub use move_records::{Import, Move, MovePhase};
 pub use owned_slots::ServedSlots;
 pub use restored::{RESTORE_USER, UNFINISHED_RESTORE};
 pub use scripts::Script;
-pub use settings::{MoveLimits, ScriptLimits, UndeclaredKeys, version_of_setting};
+pub use settings::{
+    MoveLimits, ScriptLimits, UndeclaredKeys, belongs_in_backup, is_former_default,
+    version_of_setting,
+};
 pub use source::{Source, SourcePhase, SourcePosition};
 pub use transactions::{Attempt, AttemptId, Decision, Lock};
 
@@ -225,6 +228,7 @@ impl Catalog {
     pub fn at_version(version: u16) -> Catalog {
         Catalog {
             version,
+            settings: Settings::at_version(version),
             ..Catalog::default()
         }
     }
@@ -380,6 +384,19 @@ impl Catalog {
         self.settings.is_cluster_scope && Feature::ClusterScope.is_in(self.version)
     }
 
+    /// Whether a node keeps the scope `group` although that of the cluster may be `cluster`. The clients of a node that
+    /// `redirects` are cluster clients, which visit each group themselves, so only an explicit setting changes its scope.
+    #[inline]
+    pub fn exempts_from_cluster_scope(&self, redirects: bool) -> bool {
+        redirects && !self.settings.is_scope_set
+    }
+
+    /// [`Catalog::is_cluster_scope`] for the clients of a node.
+    #[inline]
+    pub fn is_cluster_scope_on_node(&self, redirects: bool) -> bool {
+        self.is_cluster_scope() && !self.exempts_from_cluster_scope(redirects)
+    }
+
     /// The `ordered-pipelines` setting.
     #[inline]
     pub fn orders_pipelines(&self) -> bool {
@@ -409,12 +426,20 @@ impl Catalog {
         self.script_data_bytes_max
     }
 
-    /// Whether the cluster-wide setting `name` has the value `text`. An unset `script-max-memory` never matches,
-    /// because an explicit value behaves differently from an equal default.
+    /// Whether the cluster-wide setting `name` has the value `text`. An unset setting never matches if an explicit
+    /// value behaves differently from an equal default.
     pub fn setting_equals(&self, name: &str, text: &str) -> bool {
         let mut settings = self.settings();
         settings.any(|(known, value)| known == name && value == text)
             && (name != SCRIPT_MEMORY_SETTING || self.is_script_memory_set())
+            && !self.follows_changing_default(name)
+    }
+
+    /// Whether the setting `name` is unset, and its default depends on the cluster version.
+    pub fn follows_changing_default(&self, name: &str) -> bool {
+        let mut changing = settings::FORMER_DEFAULTS.iter();
+        changing.any(|(known, _)| *known == name)
+            && self.row(Table::Settings, name.as_bytes()).is_none()
     }
 
     fn is_script_memory_set(&self) -> bool {
@@ -483,6 +508,8 @@ impl Catalog {
                 Table::Cluster if name == VERSION_ROW => {
                     version = text().parse().unwrap_or(u16::MAX);
                     version::check(version)?;
+                    // This table precedes that of the settings.
+                    settings = Settings::at_version(version);
                     true
                 }
                 Table::Cluster => false,

@@ -4,7 +4,7 @@ use crate::base::config::{Durability, Eviction};
 use crate::base::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
 use crate::data::value::{BloomParameters, EncodingLimits};
 
-use super::version;
+use super::{Feature, version};
 
 /// The parsed settings.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,7 +20,37 @@ pub(super) struct Settings {
     pub redelivers_pops: bool,
     pub moves: MoveLimits,
     pub is_cluster_scope: bool,
+    /// `keyspace-scope` has a row, so it also holds on nodes with `follower-mode redirect`.
+    pub is_scope_set: bool,
     pub orders_pipelines: bool,
+}
+
+impl Settings {
+    /// The defaults at a cluster version.
+    pub fn at_version(version: u16) -> Settings {
+        let is_one_server = Feature::OneServerByDefault.is_in(version);
+        Settings {
+            is_cluster_scope: is_one_server,
+            orders_pipelines: is_one_server,
+            ..Settings::default()
+        }
+    }
+}
+
+/// The settings whose defaults change with [`Feature::OneServerByDefault`], and their defaults before it.
+pub(super) const FORMER_DEFAULTS: [(&str, &str); 2] =
+    [("keyspace-scope", "group"), ("ordered-pipelines", "no")];
+
+/// Whether a setting has this value by default only below cluster version 5.
+pub fn is_former_default(name: &str, value: &str) -> bool {
+    FORMER_DEFAULTS.contains(&(name, value))
+}
+
+/// Whether a backup that is taken at cluster version `version` saves this setting. After a rollback, the older release
+/// would report a newer setting as skipped. A former default would override the present one when it is restored.
+pub fn belongs_in_backup(name: &str, value: &str, version: u16) -> bool {
+    version_of_setting(name) <= version
+        && (Feature::OneServerByDefault.is_in(version) || !is_former_default(name, value))
 }
 
 /// The settings `slot-move-rate` and `slot-move-pause-max`.
@@ -158,7 +188,7 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: "keyspace-scope",
         parse: |settings, text| {
-            settings.is_cluster_scope = text == "cluster";
+            (settings.is_cluster_scope, settings.is_scope_set) = (text == "cluster", true);
             matches!(text, "group" | "cluster")
         },
         format: |settings| match settings.is_cluster_scope {

@@ -9,7 +9,7 @@ use crate::base::error::Fatal;
 use crate::base::limits::RDB_PART_BYTES;
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Catalog, version_of_setting};
+use crate::catalog::{Catalog, belongs_in_backup};
 use crate::command::users;
 use crate::data::rdb::{
     FileWriter, LargeEntry, Parts, RdbFormat, TargetServer, corrupt_value_error,
@@ -322,8 +322,8 @@ impl SnapshotJob {
 fn backup_metadata(catalog: &Catalog) -> BackupMetadata {
     let (users, settings) = (users(catalog).iter(), catalog.settings());
     let users = users.map(|user| (user.name().to_vec(), user.rules()));
-    // Omit settings newer than the cluster version: after a rollback, the older release would report them as skipped.
-    let settings = settings.filter(|(name, _)| version_of_setting(name) <= catalog.version());
+    let settings =
+        settings.filter(|(name, value)| belongs_in_backup(name, value, catalog.version()));
     let settings = settings.map(|(name, value)| (name.into(), value.into()));
     BackupMetadata {
         users: users.collect(),

@@ -116,6 +116,10 @@ impl ForwardedCommand {
 }
 
 impl Shard {
+    pub fn set_redirects(&mut self, redirects: bool) {
+        self.redirects = redirects;
+    }
+
     /// Returns why a command of the current delivery cannot run here, if it cannot.
     #[inline]
     pub(super) fn check_slots(&mut self, command: &Command<'_>) -> Option<Decline> {
@@ -202,7 +206,7 @@ impl Shard {
         let args = mutation::parse_args(command.bytes, command.header, &mut self.spans);
 
         let is_local = !target.needs_coordinator()
-            && !self.catalog.is_cluster_scope()
+            && !self.catalog.is_cluster_scope_on_node(self.redirects)
             && args.is_some_and(|args| caller.cannot_be_forwarded(command.spec, args));
         // A delivery's slots are those at its start, so the catalog may already serve the slot again.
         let is_owned = target
@@ -247,7 +251,7 @@ impl Shard {
     }
 
     fn can_wait_remotely(&self, spec: &Spec, target: Placement) -> bool {
-        self.catalog.is_cluster_scope() && can_run_as_parts(spec, target)
+        self.catalog.is_cluster_scope_on_node(self.redirects) && can_run_as_parts(spec, target)
     }
 
     /// Converts a declined command, if it is a local client's and may block.

@@ -125,6 +125,8 @@ pub struct Shard {
     pub(super) served_slots: Option<ServedSlots>,
     /// Whether `keyspace-scope` was `cluster` at the start of the current delivery.
     pub(super) is_cluster_scope: bool,
+    /// This node has `follower-mode redirect`. That decides only what becomes of its own clients' declined commands.
+    pub(super) redirects: bool,
     /// Set after a fatal error, such as a command in the log that this version cannot run. The node must stop.
     pub(super) fatal_error: Option<String>,
 }
@@ -207,6 +209,7 @@ impl Shard {
             cluster_version_if_replica: None,
             served_slots: None,
             is_cluster_scope: false,
+            redirects: false,
             fatal_error: None,
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use clap::Command;
 
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Catalog, version_of_setting};
+use crate::catalog::{Catalog, belongs_in_backup};
 use crate::data::rdb::AUX_FIELDS_RDB_VERSION;
 use crate::net::resp_client::Info;
 use crate::storage::backup_store::{
@@ -255,17 +255,15 @@ fn fetch_metadata(
     }
     match source.link.call(&["CONFIG", "GET", "*"])?.into_result() {
         Ok(pairs) => {
-            // Save only the settings that exist at the current cluster version (the feature level that all nodes
-            // support). Otherwise, after a downgrade, the older release would report the newer settings as omissions
-            // when it restores this backup.
             let version = info
                 .text("raft_cluster_version")
                 .parse()
                 .unwrap_or(u16::MAX);
             let defaults = Catalog::default();
-            let known = defaults.settings();
-            for (name, _) in known.filter(|(name, _)| version_of_setting(name) <= version) {
-                if let Some(value) = pairs.field(name) {
+            for (name, _) in defaults.settings() {
+                if let Some(value) = pairs.field(name)
+                    && belongs_in_backup(name, &String::from_utf8_lossy(value.bytes()), version)
+                {
                     metadata
                         .settings
                         .push((name.into(), value.bytes().to_vec()));

@@ -8,9 +8,9 @@
 use std::time::{Duration, Instant};
 
 use crate::base::limits::DATABASES;
-use crate::catalog::{Catalog, RESTORE_USER, UNFINISHED_RESTORE};
+use crate::catalog::{Catalog, RESTORE_USER, UNFINISHED_RESTORE, is_former_default};
 use crate::net::resp_client::{Endpoint, Reply};
-use crate::storage::backup_store::BackupMetadata;
+use crate::storage::backup_store::{BackupMetadata, ORIGIN_FIELD};
 
 use super::arguments::Arguments;
 use super::filter::Filter;
@@ -50,7 +50,21 @@ pub fn load(
             return Err(format!("{endpoint}: {reason}"));
         }
     };
-    let metadata = BackupMetadata::from_fields(source.aux_fields());
+    let fields = source.aux_fields();
+    let mut metadata = BackupMetadata::from_fields(fields);
+    // Releases whose backups have no origin saved these values whether or not they were chosen.
+    if !fields
+        .iter()
+        .any(|(name, _)| name == ORIGIN_FIELD.as_bytes())
+    {
+        let settings = &mut metadata.settings;
+        settings.retain(|(name, value)| {
+            !is_former_default(
+                &String::from_utf8_lossy(name),
+                &String::from_utf8_lossy(value),
+            )
+        });
+    }
     let fill = || {
         let mut pipeline = Pipeline::connect(&target.endpoint, TIMEOUT)?;
         apply_users(&metadata, &mut target.pipeline, &mut pipeline.omissions)?;

@@ -20,6 +20,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::groups::user_leases::{UsersPosition, lease_clock_ms};
 use crate::node::order::submission::internal_caller;
+use crate::node::request::scope;
 use crate::node::request::user_lease::settle_user_changes;
 use crate::node::request::witness::subscribers_refused_by_cluster;
 use crate::shard::{UnblockReason, WaiterId};
@@ -65,12 +66,9 @@ impl Engine {
                 .grantor
                 .on_catalog_change(&catalog, index);
         }
-        let before = std::mem::replace(&mut self.catalog, catalog);
-        if self.catalog.is_partitioned()
-            && self.catalog.is_cluster_scope() != before.is_cluster_scope()
-        {
-            self.on_scope_change();
-        }
+        let was_cluster_scope = scope::is_cluster_scope(self);
+        self.catalog = catalog;
+        scope::follow_change(self, was_cluster_scope);
         let (has_new_served_slots, has_new_owned_slots) =
             self.outbox.routing.on_catalog_change(&self.catalog);
         if has_new_served_slots || has_new_owned_slots {

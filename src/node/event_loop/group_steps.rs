@@ -14,6 +14,7 @@ use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::groups::events::{EventKind, KeyEvent, RefreshedCores};
 use crate::node::groups::{ForwardedCommandReply, GroupOutput, no_peer_port};
+use crate::node::request::scope;
 use crate::shard::connection_order::ConnectionOrder;
 use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, Shard};
 
@@ -299,6 +300,7 @@ impl Engine {
 
     #[inline(never)]
     fn on_group_output(&mut self, output: GroupOutput) {
+        let is_cluster_scope = scope::is_cluster_scope(self);
         let out = &mut self.outbox;
         match output {
             GroupOutput::Blocked(caller, waiter) => {
@@ -341,24 +343,10 @@ impl Engine {
                     .scatter(&mut out.mailbox, (INTERNAL_CLIENT, 0), then, requests);
             }
             // The streams outlast a change of the setting by some seconds.
-            _ if !self.catalog.is_cluster_scope() => {}
+            _ if !is_cluster_scope => {}
             GroupOutput::Events(kind, events) => self.on_remote_events(kind, &events),
             GroupOutput::Gap(EventKind::Notification) => out.announce_notification_gap(),
             GroupOutput::Gap(_) => out.tracking.flush_all_cores(&mut out.mailbox),
-        }
-    }
-
-    /// Called when `keyspace-scope` changes in a partitioned cluster. Under `group`, other groups' events are dropped.
-    pub(super) fn on_scope_change(&mut self) {
-        self.outbox
-            .tracking
-            .flush_all_cores(&mut self.outbox.mailbox);
-        if let Some(raft) = &self.raft
-            && self.catalog.is_cluster_scope()
-        {
-            // A Redis replica would go on with the keys of this group alone. Its next `PSYNC` is refused.
-            raft.state_machine.replicas.force_full_resync();
-            self.outbox.announce_notification_gap();
         }
     }
 
@@ -399,6 +387,7 @@ impl Engine {
 
     /// Keeps the event streams open that this core's clients need. Called about ten times a second.
     pub(super) fn renew_event_demands(&mut self) {
+        let needs_events = self.catalog.is_partitioned() && scope::is_cluster_scope(self);
         let out = &mut self.outbox;
         for (kind, has_clients) in [
             (EventKind::Invalidation, out.tracking.has_tracking_clients()),
@@ -407,7 +396,7 @@ impl Engine {
                 out.pubsub.has_notification_subscriptions(),
             ),
         ] {
-            if has_clients && self.catalog.is_partitioned() && self.catalog.is_cluster_scope() {
+            if has_clients && needs_events {
                 out.send(self.layout.raft_core, ScopeMessage::Listen(kind).into());
             }
         }

@@ -156,7 +156,7 @@ impl Gossip {
                 || catalog.awaited_split().is_some(),
             newly_split_group: map.newly_split_group(),
             catalog_digest: self.node.shared_catalog_digest(),
-            is_cluster_scope: catalog.is_cluster_scope(),
+            is_cluster_scope: catalog.is_cluster_scope_on_node(self.node.usage().redirects()),
             local,
             others,
         }

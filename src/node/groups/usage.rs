@@ -186,6 +186,12 @@ impl PartitioningStats {
         }
     }
 
+    /// Whether this node has `follower-mode redirect`.
+    pub fn redirects(&self) -> bool {
+        let totals = self.0.lock();
+        !totals.cores.is_empty() && totals.cores.iter().all(|core| !core.is_forward_mode)
+    }
+
     pub fn set_slots_if_no_unowned_keys(&self, shard: usize, slots: Option<SlotSet>) {
         self.0.lock().slots_if_no_unowned_keys.insert(shard, slots);
     }

@@ -18,7 +18,9 @@ use crate::base::error::Fatal;
 use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
 use crate::base::{clock, disk};
-use crate::catalog::{Catalog, CatalogChange, Feature, directory, version, version_of_setting};
+use crate::catalog::{
+    Catalog, CatalogChange, Feature, directory, is_former_default, version, version_of_setting,
+};
 use crate::command::ConfiguredUsers;
 use crate::node::cluster::edited_settings::EditedSettings;
 use crate::node::cluster::initial_settings::InitialSettings;
@@ -44,6 +46,8 @@ pub struct CatalogProposer {
     pub initial_settings: Rc<InitialSettings>,
     late_settings: LateSettings,
     edited_settings: Rc<EditedSettings>,
+    /// The catalog has every change that was committed before this node started.
+    is_catalog_current: Cell<bool>,
     /// The log says why the catalog is not initialized yet.
     has_logged_waiting: Cell<bool>,
     /// The number of Raft groups that a new cluster starts with.
@@ -94,6 +98,7 @@ impl CatalogProposer {
             initial_settings,
             late_settings,
             edited_settings,
+            is_catalog_current: Cell::new(false),
             has_logged_waiting: Cell::new(false),
             directory: config.dir().to_path_buf(),
             settings: RefCell::new(config.lines_for_all().to_vec()),
@@ -160,8 +165,31 @@ impl CatalogProposer {
         change
     }
 
+    /// The configured lines that a bootstrap has not logged because they had the default value of that time.
+    fn unlogged_former_defaults(&self, catalog: &Catalog) -> Vec<(String, String)> {
+        let is_unlogged = |(name, value): &&(String, String)| {
+            is_former_default(name, value)
+                && catalog.follows_changing_default(name)
+                && version_of_setting(name) <= catalog.version()
+                && catalog.group_id() == 0
+        };
+        Vec::from_iter(self.settings.borrow().iter().filter(is_unlogged).cloned())
+    }
+
+    /// Whether it is too early to discard the configuration.
+    fn awaits_catalog(&self, catalog: &Catalog) -> bool {
+        self.late_settings.awaits_catalog()
+            || self.edited_settings.awaits_catalog()
+            || !self.unlogged_former_defaults(catalog).is_empty()
+    }
+
     /// The change that applies this node's [`LateSettings`] or [`EditedSettings`], if the catalog lacks any.
     fn late_change(&self, catalog: &Catalog) -> Option<CatalogChange> {
+        let unlogged = self.unlogged_former_defaults(catalog);
+        if !unlogged.is_empty() {
+            let is_current = self.is_catalog_current.get();
+            return is_current.then(|| CatalogChange::from_settings(&unlogged));
+        }
         let is_late = self.late_settings.is_pending();
         if !(is_late || self.edited_settings.is_pending()) || catalog.group_id() != 0 {
             return None;
@@ -304,6 +332,7 @@ impl RaftCore {
     /// Called once the catalog has every change that was committed before this node started.
     pub fn on_catalog_caught_up(&self) {
         let proposer = &self.catalog_proposer;
+        proposer.is_catalog_current.set(true);
         proposer.late_settings.on_catalog_caught_up();
         proposer
             .edited_settings
@@ -389,8 +418,7 @@ impl RaftCore {
             .last_proposal_ms
             .get()
             .is_some_and(|at| !has_poll_interval_passed(at));
-        let awaits_catalog =
-            proposer.late_settings.awaits_catalog() || proposer.edited_settings.awaits_catalog();
+        let awaits_catalog = proposer.awaits_catalog(catalog);
         if !raft_status.is_active_leader() {
             proposer.common_version.take();
             let is_caught_up = catalog.is_initialized() && self.has_caught_up();

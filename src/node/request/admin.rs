@@ -93,8 +93,8 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         true => CoreRequest::Report,
         false => CoreRequest::ReportWithoutCommandStats,
     };
-    let counts_all_groups = answers_for_other_groups(&engine.catalog, client)
-        && metrics::has_keyspace_section(&sections);
+    let counts_all_groups =
+        answers_for_other_groups(engine, client) && metrics::has_keyspace_section(&sections);
     if counts_all_groups && client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }

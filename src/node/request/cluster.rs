@@ -116,7 +116,7 @@ fn reply_with_slot_map(
 /// Answers a query about the cluster's shards. Under `keyspace-scope cluster` there is one, or a cluster client would send
 /// `SCAN` to each group and get every key from each.
 fn query_shards(engine: &mut Engine, client: &mut Client, id: u64, query: ClusterQuery) -> Flow {
-    let continuation = match has_cluster_scope(&engine.catalog, client) {
+    let continuation = match has_cluster_scope(engine, client) {
         true => Continuation::ClusterAsOneShard(query),
         false => Continuation::Cluster(query),
     };
@@ -306,7 +306,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     if client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }
-    if engine.admission.is_witness() && !answers_for_other_groups(&engine.catalog, client) {
+    if engine.admission.is_witness() && !answers_for_other_groups(engine, client) {
         return engine.refuse(client, Unavailable::Witness);
     }
     if let Some(error) = engine.catalog.incomplete_keys_error() {
@@ -323,7 +323,7 @@ fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) 
     let needs_leader = !is_local_enough
         && engine.slots().contains(slot as u16)
         && engine.catalog.supports(Feature::ClusterScope);
-    if needs_leader || answers_for_other_groups(&engine.catalog, client) {
+    if needs_leader || answers_for_other_groups(engine, client) {
         if engine.must_wait_to_forward(client, Placement::AllSlots) {
             return Flow::Retry;
         }

@@ -73,12 +73,9 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
             Ok(Reply::Ok)
         }
         (b"digest", 2) => {
-            if let Some(error) = single_group_error(
-                &engine.catalog,
-                client,
-                "DEBUG DIGEST",
-                "use quorate compare",
-            ) {
+            if let Some(error) =
+                single_group_error(engine, client, "DEBUG DIGEST", "use quorate compare")
+            {
                 return reply_now(client, Err(error));
             }
             let spans = [Span { start: 0, end: 0 }];

@@ -91,7 +91,7 @@ fn subscribe(
     let mut names = request.args.iter_from(1);
     if client.is_idle()
         && names.any(|name| may_match_keyspace_notifications(kind, name))
-        && must_wait_for_events(&engine.catalog, &mut engine.outbox, EventKind::Notification)
+        && must_wait_for_events(engine, EventKind::Notification)
     {
         return Flow::Retry;
     }
@@ -129,9 +129,7 @@ pub(super) fn subscription_requests(
 
 /// `CLIENT TRACKING ..`
 fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if request.args.is(2, "on")
-        && must_wait_for_events(&engine.catalog, &mut engine.outbox, EventKind::Invalidation)
-    {
+    if request.args.is(2, "on") && must_wait_for_events(engine, EventKind::Invalidation) {
         return Flow::Retry;
     }
     let out = &mut engine.outbox;
@@ -156,12 +154,8 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         return Flow::Retry;
     }
     let alternative = "use quorate backup or quorate export";
-    if let Some(error) = single_group_error(
-        &engine.catalog,
-        client,
-        &spec.name.to_uppercase(),
-        alternative,
-    ) {
+    if let Some(error) = single_group_error(engine, client, &spec.name.to_uppercase(), alternative)
+    {
         return reply_now(client, Err(error));
     }
     match SyncRequest::parse(

@@ -36,7 +36,7 @@ mod restore;
 mod routing;
 mod sampling;
 mod save;
-mod scope;
+pub(super) mod scope;
 mod script;
 mod sentinel;
 mod session;

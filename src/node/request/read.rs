@@ -145,7 +145,7 @@ impl Engine {
 
     #[cold]
     fn rerun_read_in_log_order(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let slot = multi_shard_header_slot(&self.catalog, client, request.spec);
+        let slot = multi_shard_header_slot(self, client, request.spec);
         self.read_in_log_order(client, request, slot)
     }
 
@@ -265,7 +265,7 @@ impl Engine {
         {
             return self.read_local(client, request, path);
         }
-        let slot = multi_shard_header_slot(&self.catalog, client, spec);
+        let slot = multi_shard_header_slot(self, client, spec);
         self.push_read(client, id, spec.id, slot, args);
         Flow::Continue
     }

@@ -21,7 +21,7 @@ use super::cluster::{clear_alarm, spawn_cluster_change, spawn_diff, spawn_move_c
 use super::health::spawn_survey;
 use super::user_lease::spawn_settlement;
 use super::waiting::run_unblock;
-use super::{save, script, sentinel};
+use super::{save, scope, script, sentinel};
 
 impl Engine {
     /// On the Raft core: whether the node is catching up after its start, or has not applied the cluster's initial
@@ -279,7 +279,9 @@ impl Engine {
         }
         self.default_guarantees = DefaultGuarantees::from_config(&self.config);
         self.active_defrag = self.config.active_defrag();
+        let was_cluster_scope = scope::is_cluster_scope(self);
         self.admission.configure(&self.config);
+        scope::follow_change(self, was_cluster_scope);
         if let Some(raft) = &self.raft {
             raft.configure(&self.config);
         }

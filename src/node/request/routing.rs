@@ -20,7 +20,7 @@ use crate::node::order::submission::internal_caller;
 use crate::shard::connection_order::WriteOrder;
 use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
-use super::scope::{answers_for_other_groups, has_cluster_scope};
+use super::scope::{answers_for_other_groups, has_cluster_scope, is_cluster_scope};
 
 impl Engine {
     /// Routes a keyspace command by its placement: the slot or Raft group in which it must run.
@@ -32,7 +32,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { spec, args, .. } = request;
-        let mut target = placement_in_scope(spec, args, has_cluster_scope(&self.catalog, client));
+        let mut target = placement_in_scope(spec, args, has_cluster_scope(self, client));
         if self.orders_writes(client) {
             match order_in_pipeline(client, (spec, args), target) {
                 WriteOrder::Direct => {}
@@ -81,7 +81,7 @@ impl Engine {
     /// Whether a connection's writes must become visible in order, although their slots may lie in several groups.
     #[inline]
     pub(super) fn orders_writes(&self, client: &Client) -> bool {
-        self.catalog.orders_pipelines() && answers_for_other_groups(&self.catalog, client)
+        self.catalog.orders_pipelines() && answers_for_other_groups(self, client)
     }
 
     /// Whether a command for `target` must wait for its connection's commands in flight.
@@ -97,11 +97,11 @@ impl Engine {
     pub(super) fn routing_error(&self, client: &Client, target: Placement) -> Option<Failure> {
         let Placement::Slot(slot) = target else {
             return target
-                .in_scope(has_cluster_scope(&self.catalog, client))
+                .in_scope(has_cluster_scope(self, client))
                 .is_unroutable()
-                .then(|| placement_error(target, self.catalog.is_cluster_scope()).into());
+                .then(|| placement_error(target, is_cluster_scope(self)).into());
         };
-        if !self.admission.redirects() || has_cluster_scope(&self.catalog, client) {
+        if !self.admission.redirects() || has_cluster_scope(self, client) {
             return None;
         }
         // Until the target group's leader is known, the command is forwarded, because a redirected client would exceed
@@ -131,7 +131,7 @@ impl Engine {
         let Request { id, spec, args } = request;
         if can_run_as_parts(spec, target)
             && (target == Placement::CrossSlot || spec.blocks(args))
-            && has_cluster_scope(&self.catalog, client)
+            && has_cluster_scope(self, client)
         {
             return self.dispatch_remote_wait(client, request, durability);
         }
@@ -198,7 +198,7 @@ impl Engine {
         };
         let mut command = Vec::new();
         if target.runs_alone()
-            || has_cluster_scope(&self.catalog, client)
+            || has_cluster_scope(self, client)
             || !caller.cannot_be_forwarded(spec, args)
         {
             if spec.group == Group::Scripting || transaction_args(spec, args).is_some() {

@@ -40,6 +40,7 @@ use super::dispatch::runs_on_eventually_consistent_db;
 use super::handlers::{SessionHandlers, session_handler};
 use super::once::check_transaction_once;
 use super::reserve::reserve_memory_for_transaction;
+use super::scope::{is_cluster_scope, multi_shard_header_slot};
 use super::{monitor, once};
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -208,7 +209,7 @@ impl Engine {
             false => placement_in_transaction(
                 spec,
                 args,
-                self.catalog.is_cluster_scope() && self.catalog.is_partitioned(),
+                self.catalog.is_partitioned() && is_cluster_scope(self),
             ),
         };
         if !self.runs_in_local_group(target)
@@ -458,7 +459,7 @@ impl Engine {
                 _ => "cross-slot-in-multi",
             });
         }
-        let slot = mutation::NO_SINGLE_SLOT;
+        let slot = multi_shard_header_slot(self, client, spec);
         match writes {
             true => self.push_write(client, id, spec.id, slot, args, durability),
             false => self.push_read(client, id, spec.id, slot, args),

@@ -78,7 +78,7 @@ fn needs_quorum(engine: &Engine, client: &Client, spec: &Spec, db: u8, args: Arg
     if spec.route == Route::Session || is_eventual || engine.admission.is_witness() {
         return false;
     }
-    let target = placement_in_scope(spec, args, has_cluster_scope(&engine.catalog, client));
+    let target = placement_in_scope(spec, args, has_cluster_scope(engine, client));
     spec.writes() || !engine.allows_local_reads(client) || !engine.runs_in_local_group(target)
 }
 

@@ -36,7 +36,7 @@ impl Engine {
         }
         let slot = match self.shard_target(spec, args) {
             _ if matches!(spec.route, Route::WriteAll(_)) => {
-                multi_shard_header_slot(&self.catalog, client, spec)
+                multi_shard_header_slot(self, client, spec)
             }
             ShardTarget::One(slot, _) => slot,
             ShardTarget::Many => mutation::NO_SINGLE_SLOT,

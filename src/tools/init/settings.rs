@@ -43,13 +43,6 @@ const TLS: &[Setting<'_>] = &[
 ];
 
 #[rustfmt::skip]
-const CONSISTENCY: &[Setting<'_>] = &[
-    ("Some libraries send READONLY unasked; their reads still see every acknowledged write.", "readonly-consistency linearizable"),
-    ("If the cluster is ever partitioned, SCAN, MSET and transactions still cover all keys.", "keyspace-scope cluster"),
-    ("If it is partitioned, the writes of a pipeline still become visible in order.", "ordered-pipelines yes"),
-];
-
-#[rustfmt::skip]
 const KEEPS_DATA: &[Setting<'_>] = &[
     ("No client can have a write acknowledged before a majority has synced it.", "min-durability high"),
     ("At maxmemory, writes are refused, and no key is evicted.", "maxmemory-policy noeviction"),
@@ -119,7 +112,7 @@ pub fn shared(purpose: Purpose) -> String {
         section("Security", &[&secrets, TLS].concat()),
         section(
             &format!("Safe settings for a {}", purpose.name()),
-            &[&specific, CONSISTENCY].concat(),
+            &specific,
         ),
         section("Optional", &[backups, CLIENT_OPTIONS].concat()),
     ]

@@ -77,6 +77,7 @@ impl Splits {
     /// Describes what a split would break for this node's clients, if anything.
     fn local_split_objection(&self) -> Option<String> {
         let usage = self.node.usage();
+        let is_cluster_scope = (self.node.catalog()).is_cluster_scope_on_node(usage.redirects());
         let mut objections = Vec::new();
         for (kind, what, remedy) in [
             (
@@ -102,7 +103,7 @@ impl Splits {
             if !others.is_empty() {
                 objections.push(format!("{what} ({})", others.join(", ")));
             }
-            if !covered.is_empty() && !self.node.catalog().is_cluster_scope() {
+            if !covered.is_empty() && !is_cluster_scope {
                 let names = covered.join(", ");
                 objections.push(format!(
                     "{what} ({names}) unless {remedy}keyspace-scope is cluster"
