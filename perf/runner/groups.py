@@ -32,7 +32,8 @@ from . import distance, harness, large_moves, moves, ordering, resp, transaction
 from .distance import CPUS
 from .harness import RANDOM, Server
 
-OPTIONS = ["--cores", 1, "--spin-us", 0]
+# The parts that measure the defaults of these two settings turn them on.
+OPTIONS = ["--cores", 1, "--spin-us", 0, "--keyspace-scope", "group", "--ordered-pipelines", "no"]
 # Slot 3300: in the first of up to four groups.
 KEY = f"{{b}}:{RANDOM}"
 IDLE_S = 10
