@@ -218,7 +218,7 @@ impl Shard {
             caller: request.caller,
             spec: command.spec,
             command: self.encode_retry_command(command),
-            read_error: resumed.and_then(|wait| wait.read_error.clone()),
+            outage_error: resumed.map(|wait| wait.error.clone()),
             keys: request.keys,
             queue_name: request.queue_name.into(),
             min_idle_ms: request.min_idle_ms,
@@ -305,7 +305,7 @@ impl Shard {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return (None, None);
         };
-        waiter.read_error = None;
+        waiter.outage_error = None;
         waiter.pending_acks += isize::from(needs_all_voters(command));
         let Some(reason) = waiter.take_unblock_reason(clock::monotonic_ms()) else {
             waiter.stage = WaiterStage::Blocked;

@@ -132,8 +132,8 @@ pub struct ResumedWait {
     pub started_ms: u64,
     /// The durability level that the client asked for, if any.
     pub durability: Option<Durability>,
-    /// For a read: the reply if the wait times out before the read has run. A null would claim that there is no data.
-    pub read_error: Option<Failure>,
+    /// The reply if the wait times out before the command has run. A null would claim that there is no data.
+    pub error: Failure,
 }
 
 impl BatchOrigin {

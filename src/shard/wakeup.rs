@@ -219,24 +219,25 @@ impl Shard {
         Some(waiter.caller)
     }
 
-    /// Handles the rejection of a waiter's retry. Without an `error`, the command will be proposed again: it is
+    /// Handles the rejection of a waiter's retry. If it `is_retryable`, the command will be proposed again: it is
     /// certainly not in the log, or it is a pop that has been returned.
     pub fn on_retry_rejected(
         &mut self,
         id: WaiterId,
-        error: Option<Failure>,
+        (error, is_retryable): (Failure, bool),
         host: &mut impl Host,
     ) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;
         };
         waiter.stage = WaiterStage::Blocked;
-        if let Some(error) = error {
+        if !is_retryable {
             if let Some(UnblockReason::Unblocked(_, requester)) = waiter.unblock_reason.take() {
                 host.on_unblock_result(requester, false);
             }
             return self.remove_waiter(id, &UnblockReason::Failed(error), host);
         }
+        waiter.outage_error = Some(error);
         // Release the held replies: the clients that woke this waiter must not have to wait until there is a leader for
         // its retry.
         let holds = std::mem::take(&mut waiter.holds);
@@ -312,8 +313,9 @@ impl Shard {
         }
     }
 
-    /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due.
-    pub fn expire_waits(&mut self, host: &mut impl Host) {
+    /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due. `outage` is set while
+    /// no retry can be proposed for lack of a quorum.
+    pub fn expire_waits(&mut self, outage: Option<&Failure>, host: &mut impl Host) {
         if self.has_become_replica_with_waiters() {
             for id in self.waiting.waiters.take_waiters_started_on_primary() {
                 self.end_wait(
@@ -326,9 +328,19 @@ impl Shard {
         let now_ms = clock::monotonic_ms();
         self.waiting.waiters.wake_due_retries(now_ms);
         while let Some(id) = self.waiting.waiters.pop_timed_out(now_ms) {
-            let waiter = self.waiting.waiters.get_mut(id);
-            // With a retry in flight, the timeout is checked when the retry is applied.
-            if waiter.is_some_and(|waiter| waiter.stage != WaiterStage::InFlight) {
+            let Some(waiter) = self.waiting.waiters.get_mut(id) else {
+                continue;
+            };
+            if waiter.stage == WaiterStage::Woken && waiter.outage_error.is_none() {
+                waiter.outage_error = outage.cloned();
+            }
+            // A woken waiter's keys may have data, so its timeout is checked when its retry is applied.
+            let is_over = match waiter.stage {
+                WaiterStage::Blocked => true,
+                WaiterStage::Woken => waiter.outage_error.is_some(),
+                WaiterStage::InFlight => false,
+            };
+            if is_over {
                 self.remove_waiter(id, &UnblockReason::TimedOut, host);
             }
         }
@@ -422,11 +434,11 @@ pub(super) fn unserved_reply(
         _ => {}
     }
     let mut bytes = Vec::new();
-    let read_error = waiter
-        .read_error
+    let outage_error = waiter
+        .outage_error
         .take()
         .filter(|_| *reason == UnblockReason::TimedOut);
-    if let Some(reply) = read_error
+    if let Some(reply) = outage_error
         .map(Failure::into_reply)
         .or_else(|| reason.reply())
     {

@@ -1,7 +1,7 @@
 //! The checker for lists that clients use as queues.
 //!
-//! A queue is linearizable unless an outage has interrupted one of its pops. Such a pop may time out although the queue
-//! has elements, and what it takes without reaching its client goes back later, or is lost with the client's node. That
+//! A queue is linearizable unless an outage has interrupted one of its pops. What such a pop takes
+//! without reaching its client goes back later, or is lost with the client's node. That
 //! queue must still deliver no element twice, and lose at most one per interrupted attempt whose node has died.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -612,7 +612,7 @@ impl Engine {
         let error = self.refusal_error(reason.clone());
         if caller.waiter().is_some() {
             self.on_waiter_rejected(caller, reason, clients);
-        } else if !self.resume_wait(caller, (reason, &error), clients) {
+        } else if !self.resume_wait(caller, reason, clients) {
             self.complete_and_release(caller, &mut |out| error.encode(out), clients);
         }
     }
@@ -657,9 +657,7 @@ impl Engine {
                 if caller.client != INTERNAL_CLIENT {
                     self.forward_declined_by_leader(batch, *caller, command);
                 }
-            } else if reply.is_some()
-                || !self.resume_wait(caller, (&proxied.reason, &error), clients)
-            {
+            } else if reply.is_some() || !self.resume_wait(caller, &proxied.reason, clients) {
                 let mut write = |out: &mut Vec<u8>| match reply {
                     Some(reply) => out.extend_from_slice(reply),
                     None => error.encode(out),

@@ -5,7 +5,8 @@
 //! If a connection repeats a command that blocked, the command is first tried as a read, to check whether it would
 //! block again. So idle workers that poll every second write nothing to the log.
 //!
-//! A blocking command that fails for lack of a quorum becomes a waiter, which is retried when the quorum is back.
+//! A blocking command that fails for lack of a quorum becomes a waiter, which is retried when the quorum is back. If
+//! its timeout comes first, it gets the error: a null reply would claim that its keys are empty.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -207,7 +208,12 @@ impl Engine {
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);
         let is_due = due_ms.is_some_and(|due_ms| due_ms <= clock::monotonic_ms());
         if unlikely(is_due) {
-            self.with_shard_and_host(clients, |shard, host| shard.expire_waits(host));
+            let outage = self
+                .are_retries_held_by_outage()
+                .then(|| self.refusal_error(Unavailable::NoLeader));
+            self.with_shard_and_host(clients, |shard, host| {
+                shard.expire_waits(outage.as_ref(), host)
+            });
         }
         is_due || !disconnected.is_empty()
     }
@@ -227,10 +233,7 @@ impl Engine {
         }
         let mut any = false;
         // A waiter cannot time out while its retry is in flight.
-        let is_paused = self.is_paused()
-            || self.deferred.are_waiters_backing_off
-            || self.is_awaiting_quorum()
-            || self.admission.lacks_user_lease;
+        let is_paused = self.is_paused() || self.are_retries_held_by_outage();
         while self.has_capacity()
             && let Some(shard) = &mut self.shard
             && let Some(call) = shard.next_retry(is_paused)
@@ -276,9 +279,12 @@ impl Engine {
             self.hold_waiters_until_quorum();
         }
         let is_retryable = is_outage || matches!(reason, Unavailable::Busy(_));
-        let error = (!is_retryable).then(|| reason.clone().into());
+        let error = match is_retryable {
+            true => self.timeout_error(reason),
+            false => reason.clone().into(),
+        };
         self.with_shard_and_host(clients, |shard, host| {
-            shard.on_retry_rejected(waiter, error, host)
+            shard.on_retry_rejected(waiter, (error, is_retryable), host)
         });
     }
 
@@ -300,13 +306,14 @@ impl Engine {
     }
 
     /// Keeps a client waiting whose blocking command has failed for lack of a quorum. Returns false if the caller's
-    /// command does not block, and must get `error`.
+    /// command does not block, and must fail.
     pub(in crate::node) fn resume_wait(
         &mut self,
         caller: &Caller,
-        (reason, error): (&Unavailable, &Failure),
+        reason: &Unavailable,
         clients: &mut impl Clients,
     ) -> bool {
+        let error = &self.timeout_error(reason);
         let pops = &mut self.outbox.pops;
         let is_uncertain = *reason == Unavailable::Uncertain;
         let is_abandoned = is_uncertain && !caller.is_read && pops.has_pop_id(caller);
@@ -337,12 +344,21 @@ impl Engine {
         true
     }
 
-    /// Whether this node is up, but sees no quorum.
-    fn is_awaiting_quorum(&self) -> bool {
-        matches!(
+    /// The reply to a blocked client whose command has failed with `reason`, if it times out before the next attempt. An
+    /// attempt with an unknown outcome is a read, or is undone.
+    fn timeout_error(&self, reason: &Unavailable) -> Failure {
+        self.refusal_error(match reason {
+            Unavailable::Uncertain => Unavailable::NoLeader,
+            reason => reason.clone(),
+        })
+    }
+
+    fn are_retries_held_by_outage(&self) -> bool {
+        let lacks_quorum = matches!(
             self.status.raft.role,
             RaftRole::Leaderless | RaftRole::Leader { has_quorum: false }
-        )
+        );
+        lacks_quorum || self.deferred.are_waiters_backing_off || self.admission.lacks_user_lease
     }
 
     fn hold_waiters_until_quorum(&mut self) {

@@ -198,11 +198,11 @@ impl Node {
                 let error = crate::base::error::Unavailable::Uncertain.into();
                 match self.rng.below(8) {
                     0 => self.with_shard(shard, |one, host| {
-                        one.on_retry_rejected(retry.waiter, None, host)
+                        one.on_retry_rejected(retry.waiter, (error, true), host)
                     }),
                     1 => {
                         self.with_shard(shard, |one, host| {
-                            one.on_retry_rejected(retry.waiter, Some(error), host);
+                            one.on_retry_rejected(retry.waiter, (error, false), host);
                         });
                         // The command is committed anyway, but this node no longer knows which client sent it.
                         let commands = retry.command.to_vec();

@@ -22,8 +22,8 @@ pub struct Waiter {
     pub spec: &'static Spec,
     /// The command to retry, in the encoding that the Raft log uses for commands (`command::mutation`).
     pub command: Arc<[u8]>,
-    /// Set while an outage has kept a read from running; see `ResumedWait::read_error`.
-    pub read_error: Option<Failure>,
+    /// Set while an outage keeps the command from running. It is the reply to a timeout, because the keys may have data.
+    pub outage_error: Option<Failure>,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
     /// See [`WaitQueueEntry::min_idle_ms`].
@@ -131,7 +131,7 @@ pub struct WaiterRetry {
     pub caller: Caller,
     pub command: Arc<[u8]>,
     pub is_read: bool,
-    /// The command is a read that has not run yet, so this node's state may be too old for it.
+    /// If the command is a read: an outage has kept it from running, so this node's state may be too old for it.
     pub needs_read_index: bool,
     pub durability: Option<Durability>,
 }
@@ -278,7 +278,7 @@ impl Waiters {
                 caller: waiter.caller,
                 command: waiter.command.clone(),
                 is_read: waiter.spec.route == Route::Read,
-                needs_read_index: waiter.read_error.is_some(),
+                needs_read_index: waiter.outage_error.is_some(),
                 durability: waiter.durability,
             });
         }

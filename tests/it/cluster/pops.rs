@@ -108,8 +108,13 @@ fn check_outage(cores: usize) {
     });
     let mut reader = send(&cluster, leader, &["GET key"]);
     let mut writer = send(&cluster, leader, &["SET key value"]);
-    let mut brief =
-        ["BRPOP list 0.1", "BZPOPMIN set 4.5"].map(|line| send(&cluster, leader, &[line]));
+    let mut brief = [
+        "BRPOP list 0.1",
+        "BZPOPMIN set 4.5",
+        "BLMOVE list other LEFT LEFT 0.1",
+        "BLMPOP 0.1 2 none long LEFT",
+    ]
+    .map(|line| send(&cluster, leader, &[line]));
     let mut mover = send(&cluster, leader, &["BLMOVE source target LEFT LEFT 0"]);
     let [mut tailer, mut brief_tailer, mut new_tailer] =
         ["0 STREAMS s 0", "100 STREAMS s 0", "0 STREAMS s $"]
@@ -123,7 +128,7 @@ fn check_outage(cores: usize) {
         assert!(connection.reply().unwrap().is_error("LOADING no leader"));
     }
     for connection in &mut brief {
-        assert_eq!(connection.reply().unwrap(), Value::Nil);
+        assert!(connection.reply().unwrap().is_error("LOADING no leader"));
     }
     assert_eq!(
         cluster.info_field(leader, "clients", "blocked_clients"),

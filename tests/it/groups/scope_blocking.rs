@@ -276,7 +276,7 @@ fn clients_stay_blocked_through_a_split_a_move_and_an_outage() {
             "-CLUSTERDOWN",
         ),
         ("BLPOP d c 0", "[c 2]"),
-        ("BLPOP d 0.01", "nil"),
+        ("BLPOP d 0.01", "-CLUSTERDOWN"),
         ("XREAD BLOCK 10 STREAMS d 0", "-CLUSTERDOWN"),
         ("XREAD BLOCK 0 STREAMS d $", "-CLUSTERDOWN"),
     ];

@@ -21,7 +21,7 @@ pub async fn commit_late(stage: &Stage) -> Result<(), String> {
     };
     set_logs(Health::Stalled);
     let (first, last) = join(stage.ask(leader, "LPOP q"), stage.ask(leader, "BRPOP q 1")).await;
-    if first.is_ok() || last != Ok(Reply::Nil) {
+    if first.is_ok() || last.is_ok() {
         return Err(format!("pops without a quorum gave {first:?} and {last:?}"));
     }
     set_logs(Health::Healthy);

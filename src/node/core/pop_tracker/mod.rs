@@ -146,7 +146,7 @@ impl PopTracker {
         let wait = ResumedWait {
             started_ms: request.started_ms,
             durability: command.durability,
-            read_error: (!command.spec.writes()).then(|| error.clone()),
+            error: error.clone(),
         };
         (!is_relative).then_some((&command.bytes, wait))
     }

@@ -61,7 +61,7 @@ struct Task {
     unchecked_parts: BTreeSet<usize>,
     /// The parts whose first probe holds attempts back: a pop takes its keys in order, and a read takes all at once.
     awaited_parts: BTreeSet<usize>,
-    /// The parts whose first check an outage has prevented, and the last such error.
+    /// The parts whose first check or attempt an outage has prevented, and the last such error.
     skipped_parts: BTreeSet<usize>,
     outage: Option<ForwardedCommandReply>,
     write_positions: Vec<(u16, u64)>,
@@ -238,7 +238,7 @@ impl Task {
                         result: Err(Unavailable::NoLeader),
                         ..ForwardedCommandReply::new(waiter.request.caller, Bytes::new())
                     };
-                    self.skip(part, error)?;
+                    self.skip_attempt(part, error)?;
                 }
                 Some((first, Action::Attempt)) => {
                     let last = if self.is_stream_read() {
@@ -389,6 +389,23 @@ impl Task {
         Continue(())
     }
 
+    /// Like [`Task::skip`], for a part that may have data.
+    fn skip_attempt(&mut self, part: usize, error: ForwardedCommandReply) -> Progress {
+        // An attempt with an unknown outcome is a read, or is undone.
+        let error = match error.is_uncertain() && self.spec.writes() {
+            true => ForwardedCommandReply::failed(error.caller, Unavailable::NoLeader),
+            false => error,
+        };
+        if !self.unchecked_parts.contains(&part) {
+            self.skipped_parts.insert(part);
+            self.outage = Some(ForwardedCommandReply {
+                result: error.result.clone(),
+                ..ForwardedCommandReply::new(error.caller, Bytes::new())
+            });
+        }
+        self.skip(part, error)
+    }
+
     fn send_attempt(&self, part: usize) -> impl Future<Output = ForwardedCommandReply> + use<> {
         let (part, request) = (&self.parts[part], &self.waiter.request);
         let mut command = part.command.clone();
@@ -430,7 +447,7 @@ impl Task {
                 return Break(reply);
             }
             if is_uncertain || is_outage(&reply) {
-                failure = failure.or(self.skip(*part, reply).break_value());
+                failure = failure.or(self.skip_attempt(*part, reply).break_value());
             } else if reply.result.is_err() || reply.bytes().starts_with(b"-") {
                 failure.get_or_insert(reply);
             } else if is_null_reply(reply.bytes()) {
@@ -452,10 +469,8 @@ impl Task {
 
     fn unserved_reply(&mut self, reason: &UnblockReason) -> ForwardedCommandReply {
         self.waits.report_unblock_result(Some(reason), true);
-        // A null would claim that a stream has no entries.
-        let is_unread = *reason == UnblockReason::TimedOut
-            && !self.spec.writes()
-            && !self.skipped_parts.is_empty();
+        // A null would claim that the skipped keys are empty.
+        let is_unread = *reason == UnblockReason::TimedOut && !self.skipped_parts.is_empty();
         self.outage.take().filter(|_| is_unread).unwrap_or_else(|| {
             let (caller, mut bytes) = (self.waiter.request.caller, Vec::new());
             reason
