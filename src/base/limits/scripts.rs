@@ -69,6 +69,27 @@ pub const SCRIPT_IN_DOUBT_GRACE_MS_MAX: u64 = 120_000;
 /// are counted in case the script calls `PUBLISH`. Longer arguments are assumed not to be channel names.
 pub const SCRIPT_CHANNEL_NAME_BYTES_MAX: usize = 4096;
 
+/// The size of the listing of all subscriptions in the log entry of a script that uses the count of a computed channel:
+/// a few hundred names. With more, a second run of the script costs less than listing them.
+pub const SCRIPT_LISTED_SUBSCRIPTIONS_BYTES_MAX: usize = 16 * 1024;
+
+/// The total length of the channels that a script's first run can have counted for its second. It bounds a reply between
+/// nodes and the second log entry, and holds tens of thousands of names.
+pub const SCRIPT_RECOUNTED_BYTES_MAX: usize = 1024 * 1024;
+
+/// Up to this length, a script saves a string for its undo by copying it, which is cheaper than recording each change.
+pub const UNDO_COPIED_STRING_BYTES_MAX: usize = 1024;
+
+/// Once a script's recorded changes take this much memory, a value whose changes outweigh it is copied instead. Below
+/// that, the memory is worth less than the time.
+pub const UNDO_EDIT_BYTES_SOFT: usize = 16 * 1024 * 1024;
+
+/// The items that each buffer of the undo log retains between scripts, so that a typical script allocates none.
+pub const UNDO_IDLE_ITEMS_MAX: usize = 256;
+
+/// From this many held events of one script on, equal ones are stored once. Only a long loop is worth the lookups.
+pub const HELD_EVENTS_UNSHARED_MAX: usize = 1024;
+
 /// Lua memory that is retained between scripts. The few scripts that need more allocate it again.
 pub const SCRIPT_IDLE_VM_BYTES_MAX: usize = 1024 * 1024;
 

@@ -14,7 +14,8 @@ use super::packed::{
 };
 use super::parts::{Indivisible, Trackable, ValueSnapshot};
 use super::type_tag::TYPE_HASH;
-use super::{Relocator, Value, ValueVariant};
+use super::undo::{self, Edit, MemberState};
+use super::{Relocator, Text, Value, ValueVariant};
 
 /// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
 /// the gap.
@@ -129,6 +130,7 @@ impl Hash {
     /// Sets a field. Returns whether it is new. O(1).
     #[inline]
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
+        undo::record(self, |hash| hash.state_of(field));
         let is_new = match self.0.view_mut() {
             ViewMut::Packed(block) => records::insert::<true>(block, field, value),
             ViewMut::Large(large) => Ok(large.fields.insert(field, value)),
@@ -146,6 +148,7 @@ impl Hash {
     /// Removes a field. Returns whether it existed. O(1).
     #[inline]
     pub fn remove(&mut self, field: &[u8]) -> bool {
+        undo::record(self, |hash| hash.state_of(field));
         match self.0.view_mut() {
             ViewMut::Packed(block) => records::remove::<true>(block, field),
             ViewMut::Large(large) => {
@@ -209,12 +212,8 @@ impl Hash {
         if (at_ms.is_none() && self.expiries().is_none()) || self.get(field).is_none() {
             return;
         }
-        if matches!(self.0.view(), View::Packed(_)) {
-            self.0 = CollectionPtr::large(self.to_large_hash());
-        }
-        let ViewMut::Large(large) = self.0.view_mut() else {
-            return;
-        };
+        undo::record(self, |hash| hash.state_of(field));
+        let large = self.ensure_large();
         large.fields.mark_changed(field);
         let expiries = large.expiries.get_or_insert_default();
         expiries.set(field, at_ms);
@@ -340,6 +339,56 @@ impl Hash {
     pub(super) fn with_serialized_flags(mut self, flags: u8) -> Hash {
         self.set_reports_hashtable(flags & FLAG_HASHTABLE != 0);
         self
+    }
+
+    /// See [`undo::header`].
+    pub(super) fn undo_header(&self) -> Option<Edit> {
+        matches!(self.0.view(), View::Large(_))
+            .then(|| Edit::Flags(self.reports_hashtable().into()))
+    }
+
+    fn state_of(&self, field: &[u8]) -> Edit {
+        let found = match self.0.view() {
+            View::Packed(_) => {
+                let mut fields = self.iter().enumerate();
+                fields.find_map(|(index, (name, value))| (name == field).then_some((index, value)))
+            }
+            View::Large(large) => {
+                let found = large.fields.get_with_index(field);
+                found.map(|(index, record)| (index, record.value()))
+            }
+        };
+        let state = found.map(|(position, value)| MemberState {
+            position,
+            value: Text::from_bytes(value),
+            expires_at_ms: self.expiry_ms(field),
+        });
+        Edit::Member(Text::from_bytes(field), state)
+    }
+
+    pub(super) fn undo(&mut self, edit: Edit) {
+        match edit {
+            Edit::Flags(flags) => self.set_reports_hashtable(flags != 0),
+            Edit::Member(name, None) => drop(self.remove(&name.as_bytes())),
+            Edit::Member(name, Some(state)) => {
+                let (name, fields) = (name.as_bytes(), &mut self.ensure_large().fields);
+                if fields.insert(&name, &state.value.as_bytes()) {
+                    fields.swap_with_last(state.position);
+                }
+                self.set_expiry(&name, state.expires_at_ms);
+            }
+            _ => undo::mismatch(),
+        }
+    }
+
+    fn ensure_large(&mut self) -> &mut LargeHash {
+        if matches!(self.0.view(), View::Packed(_)) {
+            self.0 = CollectionPtr::large(self.to_large_hash());
+        }
+        match self.0.view_mut() {
+            ViewMut::Large(large) => large,
+            ViewMut::Packed(_) => unreachable!("converted to the large form above"),
+        }
     }
 
     /// Copies the fields into the large representation.

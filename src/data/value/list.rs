@@ -3,6 +3,7 @@
 //! `OBJECT ENCODING` reports.
 
 mod patch;
+mod reversal;
 
 use std::ops::Range;
 
@@ -16,6 +17,7 @@ use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, View, ViewMut};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
 use super::type_tag::TYPE_LIST;
+use super::undo::{self, Edit};
 use super::{Relocator, Text, Value, ValueVariant};
 
 /// The size limit of a packed list, so that its block with the header takes at most 8 KB, as in Redis.
@@ -78,6 +80,7 @@ impl List {
 
     #[inline]
     fn push(&mut self, end: End, bytes: &[u8]) {
+        undo::record(self, |_| Edit::Pushed(end));
         match self.0.view_mut() {
             ViewMut::Packed(block) if element_fits(block, bytes.len()) => {
                 elements::push(block, end, bytes);
@@ -98,14 +101,16 @@ impl List {
 
     #[inline]
     fn pop(&mut self, end: End) -> Option<Text> {
-        match self.0.view_mut() {
+        let element = match self.0.view_mut() {
             ViewMut::Packed(block) => elements::pop(block, end, Text::from_bytes),
             ViewMut::Large(large) => {
                 let element = large.pop(end);
                 self.repack();
                 element
             }
-        }
+        }?;
+        undo::record(self, |_| Edit::Popped(end, element.clone()));
+        Some(element)
     }
 
     /// The element at `index`.
@@ -124,6 +129,7 @@ impl List {
         if index >= self.len() {
             return false;
         }
+        undo::record(self, |list| reversal::splice(index, 1, list.get(index)));
         let is_set = match self.0.view_mut() {
             ViewMut::Packed(block) => {
                 let free_bytes = PACKED_BYTES_MAX - block.bytes().len();
@@ -139,6 +145,9 @@ impl List {
 
     /// Inserts an element before the one at `index`, or appends it if `index == len()`.
     pub fn insert(&mut self, index: usize, bytes: &[u8]) {
+        undo::record(self, |list| {
+            reversal::splice(index.min(list.len()), 1, None)
+        });
         match self.0.view_mut() {
             ViewMut::Packed(block) if element_fits(block, bytes.len()) => {
                 elements::insert(block, index, bytes);
@@ -151,10 +160,14 @@ impl List {
     /// O(n).
     pub fn remove_equal(&mut self, bytes: &[u8], limit: usize, backward: bool) -> usize {
         let from = if backward { End::Back } else { End::Front };
+        let is_recorded = undo::is_recorded(self);
         match self.0.view_mut() {
+            ViewMut::Packed(block) if is_recorded => {
+                reversal::remove_equal(block, 0, (bytes, limit, from))
+            }
             ViewMut::Packed(block) => elements::remove_equal(block, bytes, limit, from),
             ViewMut::Large(large) => {
-                let removed = large.remove_equal(bytes, limit, from);
+                let removed = large.remove_equal((bytes, limit, from), is_recorded);
                 self.repack();
                 removed
             }
@@ -165,6 +178,13 @@ impl List {
     pub fn trim(&mut self, start: usize, end: usize) {
         let end = end.min(self.len());
         let start = start.min(end);
+        for removed in [end..self.len(), 0..start] {
+            if !removed.is_empty() {
+                undo::record(self, |list| {
+                    reversal::splice(removed.start, 0, list.range(removed.start, removed.end))
+                });
+            }
+        }
         match self.0.view_mut() {
             ViewMut::Packed(block) => elements::trim(block, start, end),
             ViewMut::Large(large) => {
@@ -414,7 +434,13 @@ impl LargeList {
         self.update_node(node_index, |node| elements::insert(node, offset, bytes));
     }
 
-    fn remove_equal(&mut self, bytes: &[u8], limit: usize, from: End) -> usize {
+    fn remove_equal(
+        &mut self,
+        (bytes, limit, from): (&[u8], usize, End),
+        is_recorded: bool,
+    ) -> usize {
+        // The elements in the nodes that were visited.
+        let mut passed = 0;
         let (mut remaining, node_count) = (limit, self.nodes.len());
         let (mut first_changed, mut last_changed) = (node_count, 0);
         for step in 0..node_count {
@@ -425,13 +451,21 @@ impl LargeList {
             if remaining == 0 {
                 break;
             }
+            let count = self.nodes[node_index].count();
+            let start = match from {
+                End::Front => passed,
+                End::Back => self.len - passed - count,
+            };
+            passed += count;
             // A running checkpoint copies each node that is updated.
             if elements::iter(&self.nodes[node_index]).all(|element| element != bytes) {
                 continue;
             }
-            remaining -= self.update_node(node_index, |node| {
-                elements::remove_equal(node, bytes, remaining, from)
+            let removed = self.update_node(node_index, |node| match is_recorded {
+                true => reversal::remove_equal(node, start, (bytes, remaining, from)),
+                false => elements::remove_equal(node, bytes, remaining, from),
             });
+            (remaining, passed) = (remaining - removed, passed - removed);
             first_changed = first_changed.min(node_index);
             last_changed = last_changed.max(node_index);
         }

@@ -12,7 +12,7 @@
 //!
 //! A small collection is packed into one allocation (`packed`). A large one has one allocation per member (`members`),
 //! and all its lookup structures point to that one copy. A checkpoint writes a large value in parts (`parts`), and a
-//! slot move copies it in patches (`patch`).
+//! slot move copies it in patches (`patch`). A script records its changes, to undo them (`undo`).
 //!
 //! Commands are in `command/`, and key expiry is in `data/keyspace/`.
 
@@ -47,6 +47,7 @@ mod set;
 mod stream;
 mod text;
 mod type_tag;
+pub mod undo;
 mod varint;
 mod view;
 mod zset;

@@ -14,6 +14,7 @@ use super::packed::{
 };
 use super::parts::{Indivisible, Trackable, ValueSnapshot};
 use super::type_tag::TYPE_SET;
+use super::undo::{self, Edit, MemberState};
 use super::{Member, Relocator, Text, Value, ValueVariant};
 
 /// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
@@ -133,6 +134,7 @@ impl Set {
     /// Adds a member. Returns whether it is new. O(1).
     #[inline]
     pub fn insert(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
+        undo::record(self, |set| set.state_of(member));
         let is_new = match self.0.view_mut() {
             ViewMut::Packed(block) => insert_packed(block, member),
             ViewMut::Large(large) => Ok(large.members.insert(member, b"")),
@@ -147,6 +149,7 @@ impl Set {
     /// Removes a member. Returns whether it existed. O(1).
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
+        undo::record(self, |set| set.state_of(member));
         match self.0.view_mut() {
             ViewMut::Packed(block) => match integer_width(block) {
                 Some(width) => {
@@ -174,6 +177,9 @@ impl Set {
             Member::Bytes(bytes) => Text::from_bytes(bytes),
             Member::Int(number) => Text::from_int(number),
         };
+        undo::record(self, |_| {
+            Edit::Member(member.clone(), Some(MemberState::at(index)))
+        });
         match self.0.view_mut() {
             ViewMut::Packed(block) => match integer_width(block) {
                 Some(width) => integers::remove_at(block, width, index),
@@ -302,14 +308,52 @@ impl Set {
     /// Converts to the large form and adds a member. Returns whether it is new.
     #[cold]
     fn convert_to_large_and_insert(&mut self, member: &[u8]) -> bool {
-        let encoding = self.reported_encoding();
-        let (mut members, mut digits) = (Members::new(), itoa::Buffer::new());
-        for member in self.iter() {
-            members.insert(member.bytes(&mut digits), b"");
+        self.ensure_large().insert(member, b"")
+    }
+
+    fn ensure_large(&mut self) -> &mut Members<false> {
+        if let View::Packed(block) = self.0.view() {
+            let (mut members, mut digits) = (Members::new(), itoa::Buffer::new());
+            for member in packed_members(block) {
+                members.insert(member.bytes(&mut digits), b"");
+            }
+            let encoding = self.reported_encoding();
+            self.0 = CollectionPtr::large(LargeSet { members, encoding });
         }
-        let is_new = members.insert(member, b"");
-        self.0 = CollectionPtr::large(LargeSet { members, encoding });
-        is_new
+        match self.0.view_mut() {
+            ViewMut::Large(large) => &mut large.members,
+            ViewMut::Packed(_) => unreachable!("converted to the large form above"),
+        }
+    }
+
+    /// See [`undo::header`].
+    pub(super) fn undo_header(&self) -> Option<Edit> {
+        matches!(self.0.view(), View::Large(_)).then(|| Edit::Flags(self.serialized_flags()))
+    }
+
+    fn state_of(&self, member: &[u8]) -> Edit {
+        let position = match self.0.view() {
+            View::Packed(block) => packed_members(block)
+                .position(|other| other.bytes(&mut itoa::Buffer::new()) == member),
+            View::Large(large) => large.members.get_with_index(member).map(|found| found.0),
+        };
+        Edit::Member(Text::from_bytes(member), position.map(MemberState::at))
+    }
+
+    pub(super) fn undo(&mut self, edit: Edit) {
+        match edit {
+            Edit::Flags(flags) => {
+                self.set_encoding(SetEncoding::from_byte(flags).expect("a set's own flags"))
+            }
+            Edit::Member(name, None) => drop(self.remove(&name.as_bytes())),
+            Edit::Member(name, Some(state)) => {
+                let members = self.ensure_large();
+                if members.insert(&name.as_bytes(), b"") {
+                    members.swap_with_last(state.position);
+                }
+            }
+            _ => undo::mismatch(),
+        }
     }
 
     /// Converts back to the packed form if the remaining members fit.

@@ -13,6 +13,7 @@ use super::packed::{
 use super::parts::{Indivisible, Trackable, ValueSnapshot};
 use super::score_tree::{Item, ScoreTree};
 use super::type_tag::TYPE_SORTED_SET;
+use super::undo::{self, Edit};
 use super::{Relocator, Text, Value, ValueVariant};
 
 /// A sorted set: members with scores, none of which is NaN.
@@ -71,6 +72,7 @@ impl SortedSet {
         assert!(!score.is_nan(), "a score must not be NaN");
         // Normalizes -0.0 to 0.0.
         let score = score + 0.0;
+        undo::record(self, |set| set.state_of(member));
         let before = match self.0.view_mut() {
             ViewMut::Packed(block) => scored::insert(block, member, score),
             ViewMut::Large(large) => Ok(large.insert(member, score)),
@@ -88,6 +90,7 @@ impl SortedSet {
 
     /// Removes a member and returns its score. O(log n).
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+        undo::record(self, |set| set.state_of(member));
         match self.0.view_mut() {
             ViewMut::Packed(block) => scored::remove(block, member),
             ViewMut::Large(large) => {
@@ -102,6 +105,7 @@ impl SortedSet {
     pub fn remove_at(&mut self, rank: usize) -> Option<(Text, f64)> {
         let (member, score) = self.range(rank, rank + 1).next()?;
         let member = Text::from_bytes(member);
+        undo::record(self, |set| set.state_of(&member.as_bytes()));
         match self.0.view_mut() {
             ViewMut::Packed(block) => scored::remove_at_rank(block, rank),
             ViewMut::Large(large) => {
@@ -228,6 +232,43 @@ impl SortedSet {
     pub(super) fn with_serialized_flags(mut self, flags: u8) -> SortedSet {
         self.set_reports_skiplist(flags != 0);
         self
+    }
+
+    /// See [`undo::header`].
+    pub(super) fn undo_header(&self) -> Option<Edit> {
+        matches!(self.0.view(), View::Large(_)).then(|| Edit::Flags(self.reports_skiplist().into()))
+    }
+
+    fn state_of(&self, member: &[u8]) -> Edit {
+        let state = match self.0.view() {
+            View::Packed(_) => {
+                let mut members = self.iter().enumerate();
+                members
+                    .find_map(|(index, (name, score))| (name == member).then_some((index, score)))
+            }
+            View::Large(large) => {
+                let found = large.scores.get_with_index(member);
+                found.map(|(index, record)| (index, record_score(record)))
+            }
+        };
+        Edit::Score(Text::from_bytes(member), state)
+    }
+
+    pub(super) fn undo(&mut self, edit: Edit) {
+        match edit {
+            Edit::Flags(flags) => self.set_reports_skiplist(flags != 0),
+            Edit::Score(name, None) => drop(self.remove(&name.as_bytes())),
+            Edit::Score(name, Some((position, score))) => {
+                let large = match self.0.view_mut() {
+                    ViewMut::Large(large) => large,
+                    ViewMut::Packed(_) => self.convert_to_large(),
+                };
+                if large.insert(&name.as_bytes(), score).is_none() {
+                    large.scores.swap_with_last(position);
+                }
+            }
+            _ => undo::mismatch(),
+        }
     }
 
     /// Converts to the large form.

@@ -55,7 +55,7 @@ impl Patchable for List {
             let inserted: Vec<&[u8]> = (0..count)
                 .map(|_| reader.field())
                 .collect::<Result<_, _>>()?;
-            self.ensure_large_list().splice(stale, &inserted);
+            self.ensure_large_list().splice(stale, inserted);
         }
         self.repack();
         Ok(())
@@ -73,7 +73,12 @@ impl List {
 
 impl LargeList {
     /// The new elements start a node. So the copy has the original's nodes, and later splices split none.
-    fn splice(&mut self, stale: Range<usize>, inserted: &[&[u8]]) {
+    /// Returns the indexes of the new nodes.
+    pub(super) fn splice<'e>(
+        &mut self,
+        stale: Range<usize>,
+        inserted: impl IntoIterator<Item = &'e [u8]>,
+    ) -> Range<usize> {
         let first = self.split_at(stale.start);
         let end = if stale.is_empty() {
             first
@@ -90,6 +95,7 @@ impl LargeList {
             }
             self.update_node(end - 1, |node| elements::push(node, End::Back, element));
         }
+        first..end
     }
 
     /// Makes element `index` the first of its node, and returns the node's index.

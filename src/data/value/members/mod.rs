@@ -66,6 +66,19 @@ impl<const HAS_VALUES: bool> Members<HAS_VALUES> {
         self.records.get(found.position as usize)
     }
 
+    /// The member `name` with its index.
+    #[inline]
+    pub(super) fn get_with_index(&self, name: &[u8]) -> Option<(usize, &Record<HAS_VALUES>)> {
+        let index = self.find(hash(name), name)?.position as usize;
+        Some((index, self.records.get(index)?))
+    }
+
+    /// Exchanges the member at `index` with the last one. No record moves in memory.
+    pub(super) fn swap_with_last(&mut self, index: usize) {
+        let record = self.remove_at(index).expect("a member is at the index");
+        self.push_record(hash(record.name()), record);
+    }
+
     /// Returns the index of the member `name` and whether it is new. If it is absent, appends it with `value`.
     #[inline]
     pub(super) fn find_or_push(&mut self, name: &[u8], value: &[u8]) -> (usize, bool) {

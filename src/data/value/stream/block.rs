@@ -67,6 +67,14 @@ pub struct Block {
     name_list_offsets: [u16; SHARED_NAME_LISTS_MAX],
 }
 
+/// What [`Block::push`] changes in a block.
+#[derive(Debug)]
+pub struct BlockEnd {
+    last_id: StreamId,
+    byte_len: usize,
+    name_list_offsets: [u16; SHARED_NAME_LISTS_MAX],
+}
+
 /// A decoded record.
 struct Record<'b> {
     header_offset: usize,
@@ -152,6 +160,21 @@ impl Block {
         values.for_each(|value| put_string(value, &mut self.bytes));
         self.last_id = id;
         self.live_count += 1;
+    }
+
+    pub fn end(&self) -> BlockEnd {
+        BlockEnd {
+            last_id: self.last_id,
+            byte_len: self.bytes.len(),
+            name_list_offsets: self.name_list_offsets,
+        }
+    }
+
+    /// Takes back the last [`Block::push`], before which the block had this `end`.
+    pub fn undo_push(&mut self, end: BlockEnd) {
+        self.bytes.truncate(end.byte_len);
+        (self.last_id, self.name_list_offsets) = (end.last_id, end.name_list_offsets);
+        self.live_count -= 1;
     }
 
     /// The live entries, in order.

@@ -12,9 +12,10 @@ use std::ops::Range;
 
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, ValueSnapshot};
+use crate::data::value::{Text, undo};
 
 use super::id_map::{IdMap, Record};
-use super::{StreamId, StreamRules};
+use super::{StreamEdit, StreamId, StreamRules};
 
 /// The serialized form of `None`, for a group's `entries_read` and a consumer's `active_ms`.
 const NONE_SENTINEL: u64 = u64::MAX;
@@ -138,6 +139,15 @@ pub struct ConsumerGroup {
     name_bytes: usize,
 }
 
+/// The state of one pending entry or consumer before a change; `None` if it did not exist.
+#[derive(Debug)]
+pub enum GroupEdit {
+    /// The delivery time or release number, the delivery count, and the consumer unless the entry was released.
+    Pending(StreamId, Option<(u64, u64, Option<Text>)>),
+    /// The seen time and the active time.
+    Consumer(Text, Option<(u64, Option<u64>)>),
+}
+
 impl ConsumerGroup {
     /// An empty group that has read up to `last_id`.
     pub fn new(last_id: StreamId, entries_read: Option<u64>) -> ConsumerGroup {
@@ -234,6 +244,7 @@ impl ConsumerGroup {
     /// Updates a consumer's seen time, creating it if absent. Returns whether it is new.
     pub fn touch_consumer(&mut self, name: &[u8], now_ms: u64) -> bool {
         let is_new = self.search_consumer_name(name).is_err();
+        self.record_consumer(name);
         let number = self.get_or_add_consumer(name, now_ms);
         if let Some(consumer) = &mut self.consumers[number as usize] {
             consumer.seen_ms = now_ms;
@@ -243,6 +254,7 @@ impl ConsumerGroup {
 
     /// Sets a consumer's active time.
     pub fn set_active_time(&mut self, name: &[u8], active_ms: Option<u64>) {
+        self.record_consumer(name);
         let number = self
             .search_consumer_name(name)
             .map(|position| self.consumers_by_name[position] as usize);
@@ -255,6 +267,11 @@ impl ConsumerGroup {
     /// consumer.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let position = self.search_consumer_name(name).ok()?;
+        if undo::is_recording() {
+            let pending = self.consumer(name)?.pending.iter();
+            pending.for_each(|id| self.record_pending(id));
+            self.record_consumer(name);
+        }
         let number = self.consumers_by_name.remove(position);
         let consumer = self.consumers[number as usize].take()?;
         self.name_bytes -= name.len();
@@ -274,6 +291,7 @@ impl ConsumerGroup {
         deliveries: u64,
         now_ms: u64,
     ) {
+        self.record_consumer(name);
         let number = self.get_or_add_consumer(name, now_ms);
         self.upsert_pending(id, delivered_ms, deliveries, number);
         if let Some(consumer) = &mut self.consumers[number as usize] {
@@ -298,11 +316,52 @@ impl ConsumerGroup {
 
     /// Removes a pending entry. Returns whether it was pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
+        if undo::is_recording() && self.pending.get(id).is_some() {
+            self.record_pending(id);
+        }
         let Some(stored) = self.pending.remove(id) else {
             return false;
         };
         self.remove_from_indexes(stored, None);
         true
+    }
+
+    #[inline]
+    fn record_pending(&self, id: StreamId) {
+        undo::record_part(|| {
+            let before = self.pending.get(id).map(|stored| {
+                let consumer = self.consumer_by_number(stored.consumer);
+                (
+                    stored.delivery_time_or_release_seq,
+                    self.to_pending_entry(stored).delivery_count,
+                    consumer.map(|consumer| Text::from_bytes(&consumer.name)),
+                )
+            });
+            StreamEdit::InGroup(GroupEdit::Pending(id, before)).into()
+        });
+    }
+
+    #[inline]
+    fn record_consumer(&self, name: &[u8]) {
+        undo::record_part(|| {
+            let times = self.consumer(name).map(|one| (one.seen_ms, one.active_ms));
+            StreamEdit::InGroup(GroupEdit::Consumer(Text::from_bytes(name), times)).into()
+        });
+    }
+
+    pub(super) fn undo(&mut self, edit: GroupEdit) {
+        match edit {
+            GroupEdit::Pending(id, None) => drop(self.acknowledge(id)),
+            GroupEdit::Pending(id, Some((time_or_seq, deliveries, consumer))) => {
+                let number = consumer.map(|name| self.get_or_add_consumer(&name.as_bytes(), 0));
+                self.upsert_pending(id, time_or_seq, deliveries, number.unwrap_or(NO_CONSUMER));
+            }
+            GroupEdit::Consumer(name, None) => drop(self.remove_consumer(&name.as_bytes())),
+            GroupEdit::Consumer(name, Some((seen_ms, active_ms))) => {
+                self.touch_consumer(&name.as_bytes(), seen_ms);
+                self.set_active_time(&name.as_bytes(), active_ms);
+            }
+        }
     }
 
     /// Inserts or replaces a pending entry, and updates the secondary indexes.
@@ -313,6 +372,7 @@ impl ConsumerGroup {
         deliveries: u64,
         number: u32,
     ) {
+        self.record_pending(id);
         let before = self.pending.get(id);
         if let Some(before) = before {
             self.remove_from_indexes(before, Some(number));

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::group::{ConsumerGroup, PendingEntry};
-use super::{IdempotencyState, Stream, StreamId};
+use super::{IdempotencyState, Stream, StreamEdit, StreamId, undo};
 
 /// How many pending entries `claim_oldest` examines per entry requested, since some may have been deleted from the
 /// stream.
@@ -73,15 +73,19 @@ impl Stream {
         self.remove_group(name);
         self.group_bytes += group_memory_bytes(name, &group);
         self.groups.insert(name.into(), group);
+        undo::record(self, |_| StreamEdit::Group(name.into(), None).into());
     }
 
     /// Returns whether the group existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
-        let group = self.groups.remove(name);
-        self.group_bytes -= group
-            .as_ref()
-            .map_or(0, |group| group_memory_bytes(name, group));
-        group.is_some()
+        let Some(group) = self.groups.remove(name) else {
+            return false;
+        };
+        self.group_bytes -= group_memory_bytes(name, &group);
+        undo::record(self, |_| {
+            StreamEdit::Group(name.into(), Some(group.into())).into()
+        });
+        true
     }
 
     /// Applies `change` to a group, if it exists.
@@ -92,7 +96,9 @@ impl Stream {
     ) -> Option<R> {
         let group = self.groups.get_mut(name)?;
         self.group_bytes -= group_memory_bytes(name, group);
+        let (last_id, entries_read) = (group.last_id, group.entries_read);
         let result = change(group);
+        undo::record_part(|| StreamEdit::group_changed(name, last_id, entries_read));
         self.group_bytes += group_memory_bytes(name, group);
         Some(result)
     }
@@ -182,7 +188,11 @@ impl Stream {
     pub fn remove_from_pending_lists(&mut self, id: StreamId) {
         for (name, group) in &mut self.groups {
             self.group_bytes -= group_memory_bytes(name, group);
-            group.acknowledge(id);
+            if group.acknowledge(id) {
+                undo::record_part(|| {
+                    StreamEdit::group_changed(name, group.last_id, group.entries_read)
+                });
+            }
             self.group_bytes += group_memory_bytes(name, group);
         }
     }

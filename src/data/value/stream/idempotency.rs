@@ -19,7 +19,7 @@ use crate::data::value::encoding::IdempotencyWindow;
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, NameMap, ValueSnapshot};
 
-use super::StreamId;
+use super::{StreamEdit, StreamId, undo};
 
 /// The estimated memory per tracked message, excluding its iid.
 const MESSAGE_OVERHEAD_BYTES: usize = 112;
@@ -49,6 +49,15 @@ fn serialize_message((name, iid, id): Message<'_>, out: &mut Vec<u8>) {
     put_field(name, out);
     put_field(iid, out);
     id.serialize(out);
+}
+
+/// A change of one producer's messages.
+#[derive(Debug)]
+pub enum MessageEdit {
+    /// A message became the newest. Holds the position and the entry id that it had before, if it was known.
+    Added(Option<(usize, StreamId)>),
+    /// The oldest message was dropped.
+    Dropped(Arc<[u8]>, StreamId),
 }
 
 /// A stream's deduplication state for idempotent producers.
@@ -93,11 +102,13 @@ impl IdempotencyState {
     /// Sets the window. If it differs from the current one, all tracked messages are dropped, as in Redis.
     pub fn set_window(&mut self, window: IdempotencyWindow) {
         if window != self.window {
-            *self = IdempotencyState {
+            let empty = IdempotencyState {
                 added_count: self.added_count,
                 duplicate_count: self.duplicate_count,
                 ..IdempotencyState::new(window)
             };
+            let old = std::mem::replace(self, empty);
+            undo::record_part(|| StreamEdit::Idempotency(old.into()).into());
         }
     }
 
@@ -130,7 +141,13 @@ impl IdempotencyState {
         assert!(!producer.is_empty(), "the producer's name is empty");
         let (name, mut producer) = self.take_producer(producer);
         let iid: Arc<[u8]> = iid.into();
-        if producer.entry_ids_by_iid.insert(iid.clone(), id).is_some() {
+        let known = producer.entry_ids_by_iid.insert(iid.clone(), id);
+        undo::record_part(|| {
+            let position = || producer.queue.iter().position(|(other, _)| *other == iid);
+            let before = known.and_then(|id| Some((position()?, id)));
+            StreamEdit::Message(name.clone(), MessageEdit::Added(before)).into()
+        });
+        if known.is_some() {
             producer.queue.retain(|(other, _)| *other != iid);
         } else {
             self.message_count += 1;
@@ -138,7 +155,7 @@ impl IdempotencyState {
         }
         producer.queue.push_back((iid, id));
         if producer.queue.len() > self.window.messages_max as usize {
-            self.drop_oldest_message(&mut producer);
+            self.drop_oldest_message(&name, &mut producer);
         }
         self.put_producer(name, producer);
         self.added_count = self.added_count.saturating_add(1);
@@ -151,7 +168,7 @@ impl IdempotencyState {
         {
             let (name, mut producer) = self.take_producer(&name.clone());
             for _ in 0..self.expired_iids(&producer, now_ms).count() {
-                self.drop_oldest_message(&mut producer);
+                self.drop_oldest_message(&name, &mut producer);
             }
             self.put_producer(name, producer);
         }
@@ -203,12 +220,38 @@ impl IdempotencyState {
         }
     }
 
-    fn drop_oldest_message(&mut self, producer: &mut Producer) {
-        if let Some((iid, _)) = producer.queue.pop_front() {
-            producer.entry_ids_by_iid.remove(&iid);
-            self.message_count -= 1;
-            self.name_and_iid_bytes -= iid.len();
+    fn drop_oldest_message(&mut self, name: &Arc<[u8]>, producer: &mut Producer) {
+        if let Some((iid, id)) = producer.queue.pop_front() {
+            self.forget_message(producer, &iid);
+            undo::record_part(|| {
+                StreamEdit::Message(name.clone(), MessageEdit::Dropped(iid, id)).into()
+            });
         }
+    }
+
+    fn forget_message(&mut self, producer: &mut Producer, iid: &[u8]) {
+        producer.entry_ids_by_iid.remove(iid);
+        self.message_count -= 1;
+        self.name_and_iid_bytes -= iid.len();
+    }
+
+    pub(super) fn undo(&mut self, producer: &[u8], edit: MessageEdit) {
+        let (name, mut producer) = self.take_producer(producer);
+        let restored = match edit {
+            MessageEdit::Dropped(iid, id) => Some((0, iid, id)),
+            MessageEdit::Added(before) => {
+                let (iid, _) = producer.queue.pop_back().expect("the added message");
+                self.forget_message(&mut producer, &iid);
+                before.map(|(position, id)| (position, iid, id))
+            }
+        };
+        if let Some((position, iid, id)) = restored {
+            self.message_count += 1;
+            self.name_and_iid_bytes += iid.len();
+            producer.entry_ids_by_iid.insert(iid.clone(), id);
+            producer.queue.insert(position, (iid, id));
+        }
+        self.put_producer(name, producer);
     }
 
     /// Bytes on the heap, estimated. O(1).

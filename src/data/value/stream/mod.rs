@@ -20,6 +20,7 @@ mod id_map;
 mod idempotency;
 mod lag;
 mod patch;
+mod reversal;
 mod serialize;
 mod trim;
 
@@ -33,7 +34,7 @@ use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
-use super::{Relocator, Value, ValueVariant};
+use super::{Relocator, Value, ValueVariant, undo};
 
 use super::varint::encoded_string_len;
 use block::Block;
@@ -43,6 +44,7 @@ pub use group::{Consumer, ConsumerGroup, PendingEntry};
 pub use groups::{ClaimParameters, ClaimResult, StreamRules};
 pub use id::StreamId;
 pub use idempotency::IdempotencyState;
+pub use reversal::StreamEdit;
 pub use serialize::{StreamHeader, StreamOutline};
 pub use trim::{ReferencePolicy, TrimOptions, TrimPlan, TrimThreshold};
 
@@ -150,7 +152,11 @@ impl Stream {
         if !last.is_some_and(|last| last.fits(field_bytes, limits)) {
             self.start_new_block(id, limits);
         }
-        self.update_block(self.blocks.len() - 1, |block| block.push(id, fields));
+        let last = self.blocks.len() - 1;
+        undo::record(self, |stream| {
+            StreamEdit::Appended(stream.blocks[last].end()).into()
+        });
+        self.update_block_unrecorded(last, |block| block.push(id, fields));
         self.len += 1;
         self.entries_added = self.entries_added.saturating_add(1);
         self.last_id = id;
@@ -167,6 +173,7 @@ impl Stream {
             self.update_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
+        undo::record(self, |_| StreamEdit::BlockAdded.into());
     }
 
     /// Whether an entry with this id exists. O(log n + entries of a block).
@@ -237,6 +244,17 @@ impl Stream {
 
     /// Applies `change` to a block and updates `entry_bytes`.
     fn update_block<R>(&mut self, block_index: usize, change: impl FnOnce(&mut Block) -> R) -> R {
+        undo::record(self, |stream| {
+            StreamEdit::BlockChanged(block_index, stream.blocks[block_index].clone()).into()
+        });
+        self.update_block_unrecorded(block_index, change)
+    }
+
+    fn update_block_unrecorded<R>(
+        &mut self,
+        block_index: usize,
+        change: impl FnOnce(&mut Block) -> R,
+    ) -> R {
         self.blocks.update(block_index, |block| {
             self.entry_bytes -= block.byte_len();
             let result = change(block);
@@ -250,7 +268,10 @@ impl Stream {
         let block = &self.blocks[block_index];
         if block.live_count == 0 {
             self.entry_bytes -= block.byte_len();
-            self.blocks.remove(block_index);
+            let removed = self.blocks.remove(block_index);
+            undo::record(self, |_| {
+                StreamEdit::BlocksRemoved(block_index, Vec::from_iter(removed)).into()
+            });
         } else if block.is_sparse() && block_index + 1 < self.blocks.len() {
             // The last block keeps its deleted entries, since they count towards the block's entry and size limits.
             self.update_block(block_index, Block::compact);

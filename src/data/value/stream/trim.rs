@@ -1,7 +1,7 @@
 //! Trimming: removes a stream's oldest entries.
 
 use super::block::Block;
-use super::{Stream, StreamId};
+use super::{Stream, StreamEdit, StreamId, undo};
 
 #[derive(Debug, Clone, Copy)]
 pub enum TrimThreshold {
@@ -185,6 +185,12 @@ impl Stream {
         for block in self.blocks.range(..plan.leading_blocks) {
             self.len -= block.live_count as usize;
             self.entry_bytes -= block.byte_len();
+        }
+        if plan.leading_blocks > 0 {
+            undo::record(self, |stream| {
+                let removed = stream.blocks.range(..plan.leading_blocks).cloned();
+                StreamEdit::BlocksRemoved(0, removed.collect()).into()
+            });
         }
         self.blocks.remove_range(0..plan.leading_blocks);
         if plan.entries_in_next_block > 0 {
