@@ -35,7 +35,7 @@ pub fn later_version(a: u64, b: u64) -> u64 {
 pub type Block = Arc<[u64; SLOTS_PER_BLOCK]>;
 
 /// One database's tombstones: the version of the last key deletion in each hash slot.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub struct Tombstones {
     /// The version of the last `SWAPDB` or [`Tombstones::clear`], which count as a deletion in every slot.
     last_flush_version: u64,

@@ -111,6 +111,12 @@ pub enum Feature {
     LoggedRuns,
     /// `REPLICAOF` exposes the keys of an unfinished full sync only after a confirmation, and no script runs on them.
     GuardedFullSync,
+    /// The messages of a transaction with key commands are in its log entry.
+    LoggedMessages,
+    /// A script that the server stops is undone.
+    UndoneScripts,
+    /// A script gets the subscriber counts of channels that are not among its arguments.
+    ComputedChannels,
     /// Unless they are set, `keyspace-scope` is `cluster` and `ordered-pipelines` is `yes`.
     OneServerByDefault,
 }
@@ -169,6 +175,9 @@ impl Feature {
             | Feature::MarkedRestores
             | Feature::LoggedRuns
             | Feature::GuardedFullSync
+            | Feature::LoggedMessages
+            | Feature::UndoneScripts
+            | Feature::ComputedChannels
             | Feature::OneServerByDefault
             | Feature::NestedCustomCommands
             | Feature::OpenKeyRanges => FIFTH,

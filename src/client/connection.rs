@@ -570,17 +570,17 @@ impl Client {
 
     /// Fills the slot of a provisional script. If that must run again, the slot stays empty.
     fn fill_slot_of_script(&mut self, seq: u32, write: &mut dyn FnMut(&mut Vec<u8>)) {
-        let mut must_rerun = false;
+        let mut rerun = None;
         self.fill_slot(seq, &mut |out| {
             let before = out.len();
             write(out);
-            must_rerun = ScriptAttempt::is_rerun_reply(&out[before..]);
-            out.truncate(if must_rerun { before } else { out.len() });
+            rerun = ScriptAttempt::parse_rerun_reply(&out[before..]);
+            out.truncate(if rerun.is_some() { before } else { out.len() });
         });
-        if must_rerun {
+        if rerun.is_some() {
             self.release_held_reply(seq, None);
         }
-        self.script.on_reply(must_rerun);
+        self.script.on_reply(rerun);
     }
 
     #[inline]

@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use crate::base::config::Durability;
 use crate::base::limits::SCRIPT_PIPELINING_MS;
-use crate::command::{RERUN, Spec};
+use crate::command::Spec;
+use crate::command::subscriber_counts::parse_rerun_request;
 use crate::net::resp::OwnedArgs;
 
 /// The ids of a core's clients whose scripts must be sent again.
@@ -25,6 +26,8 @@ pub struct ProvisionalScript {
 pub struct ScriptAttempt {
     /// The command that is being encoded is a provisional script.
     pub is_encoding: bool,
+    /// The channels whose subscribers the first run has asked for, until the script is sent again.
+    pub channels_to_recount: Vec<Vec<u8>>,
     script: Option<Box<ProvisionalScript>>,
     /// The sequence number of the script's reply; `None` while the script waits to be sent again.
     seq: Option<u32>,
@@ -63,17 +66,16 @@ impl ScriptAttempt {
         self.seq == Some(seq)
     }
 
-    /// Whether an encoded reply asks for a second run.
-    pub(super) fn is_rerun_reply(reply: &[u8]) -> bool {
-        let line = reply
-            .strip_prefix(b"-")
-            .and_then(|rest| rest.strip_suffix(b"\r\n"));
-        line == Some(RERUN.0.as_bytes())
+    /// If an encoded reply asks for a second run, the channels to count for it.
+    pub(super) fn parse_rerun_reply(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+        parse_rerun_request(reply.strip_prefix(b"-")?.strip_suffix(b"\r\n")?)
     }
 
-    pub(super) fn on_reply(&mut self, must_rerun: bool) {
+    /// `rerun` is the result of [`ScriptAttempt::parse_rerun_reply`].
+    pub(super) fn on_reply(&mut self, rerun: Option<Vec<Vec<u8>>>) {
         self.seq = None;
-        self.script.take_if(|_| !must_rerun);
+        self.script.take_if(|_| rerun.is_none());
+        self.channels_to_recount = rerun.unwrap_or_default();
         if let Some(script) = &self.script {
             script.reruns.borrow_mut().push(script.client_id);
         }

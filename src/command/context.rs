@@ -280,7 +280,21 @@ impl Context<'_> {
 
     /// Removes a key. Returns whether it existed and had not expired.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        self.write_handle().remove(key).is_some()
+        self.write_handle().remove(key)
+    }
+
+    /// Moves the value and the expiry of `from`, if it exists, to the key `to` of database `to_db`. O(1).
+    pub fn move_value(&mut self, from: &[u8], (to_db, to): (usize, &[u8])) {
+        let Some(entry) = self.write_handle().take(from) else {
+            return;
+        };
+        let (value, expires_at_ms) = entry.into_value();
+        self.write_handle_of(to_db).set(to, value, expires_at_ms);
+        if self.sink.undo.is_open() {
+            self.sink
+                .undo
+                .after_move((self.db as u8, from), (to_db as u8, to));
+        }
     }
 
     /// Removes a collection that lost its last element.

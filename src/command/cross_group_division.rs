@@ -109,16 +109,19 @@ impl<'c> Division<'c> {
     ) -> Option<()> {
         let (mut spans, mut owners) = (Vec::new(), Vec::new());
         let (spec, db, args) = decode_queued_command(command, &mut spans)?;
+        if spec.is_publish_command() {
+            self.is_plain_read = false;
+            self.add_to_group(last_group, command.to_vec());
+            return Some(());
+        }
         let scope = spec.for_each_key(args, |index| {
             let slot = slot_of(args.get(index));
             let owner = owner_of(slot);
             self.parts.entry(owner).or_default().slots.push(slot);
             owners.push(owner);
         });
-        self.is_plain_read &= !spec.writes()
-            && scope == KeyScope::Named
-            && MultiShardKind::affects_only_keys(spec)
-            && !spec.is_publish_command();
+        self.is_plain_read &=
+            !spec.writes() && scope == KeyScope::Named && MultiShardKind::affects_only_keys(spec);
         let first = owners.first().copied().unwrap_or(last_group);
         if owners.iter().all(|owner| *owner == first) {
             self.add_to_group(first, command.to_vec());

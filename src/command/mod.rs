@@ -76,6 +76,7 @@ mod script_calls;
 mod script_cost;
 mod script_data;
 mod script_stop;
+mod script_undo;
 pub mod secret;
 pub mod session;
 mod shutdown;

@@ -22,7 +22,8 @@ use super::transaction::for_each_db_key;
 /// Runs a nested command; `context` is that of the outer command. The reply and the data changes do not depend on the
 /// number of shards. `listener` is notified of the changes once for each shard that the command runs on.
 ///
-/// A nested `PUBLISH` returns 0 regardless of the number of receivers. A script's `PUBLISH` does not take this path.
+/// A nested `PUBLISH` returns 0; a transaction replaces that with the logged count. A script's `PUBLISH` does not take
+/// this path.
 pub fn run_nested(
     context: &mut Context<'_>,
     spec: &'static Spec,
@@ -32,9 +33,10 @@ pub fn run_nested(
 ) -> Reply<'static> {
     if spec.is_publish_command() {
         let is_origin = context.is_origin;
-        if context.is_from_source() && context.supports(Feature::SourceFidelity) {
-            // The message comes from the `REPLICAOF` source. Each node delivers it to its own subscribers once it has
-            // applied the preceding writes.
+        if context.is_from_source() && context.supports(Feature::SourceFidelity)
+            || context.supports(Feature::LoggedMessages)
+        {
+            // Each node delivers the message to its own subscribers once it has applied the preceding writes.
             listener.publish(spec, args, Fanout::Replica { is_origin });
         } else if is_origin {
             listener.publish(spec, args, Fanout::Cluster);

@@ -74,6 +74,8 @@ pub fn placement_in_scope(spec: &Spec, args: Args<'_>, is_cluster_scope: bool) -
 #[inline]
 pub fn placement_in_transaction(spec: &Spec, args: Args<'_>, is_cluster_scope: bool) -> Placement {
     match placement_in_scope(spec, args, is_cluster_scope) {
+        // Every group delivers to every node, so the channel of `SPUBLISH` is no key here.
+        _ if spec.is_publish_command() => Placement::Anywhere,
         Placement::AllSlots => ALL_SLOTS_IN_TRANSACTION,
         // Whether `MSETNX` writes may depend on the commands before it, which have not run when the groups decide.
         Placement::CrossSlot | Placement::SeveralSlots => match MultiShardKind::for_command(spec) {

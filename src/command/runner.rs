@@ -19,6 +19,7 @@ use super::propagation::Propagation;
 use super::script_calls::RunNested;
 use super::script_data::reject_oversized_reply;
 use super::script_stop::{LongScript, may_be_provisional};
+use super::script_undo::hold_changes;
 use super::side_effects::SideEffects;
 use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC_ID, run_transaction};
@@ -62,7 +63,8 @@ pub trait Listener {
     /// Called when a custom command has read a key directly, rather than through a nested command.
     fn on_direct_read(&mut self, _key: &[u8]) {}
 
-    /// Receives the key changes that a command made, in order. Not called if there are none.
+    /// Receives the key changes that a command made, in order. Not called if there are none. Those of a script's calls
+    /// come at its end, with values and unchanged keys left empty in `args` (`script_undo.rs`).
     fn on_changes(
         &mut self,
         origin: ChangeOrigin,
@@ -234,9 +236,12 @@ fn report_changes<L: Listener>(
     args: Args<'_>,
     listener: &mut L,
 ) {
-    if !context.sink.is_empty() {
-        let origin = context.change_origin();
-        listener.on_changes(origin, spec, args, context.sink.take());
+    if context.sink.is_empty() {
+        return;
+    }
+    match context.sink.undo.is_open() {
+        true => hold_changes(context, spec, args),
+        false => listener.on_changes(context.change_origin(), spec, args, context.sink.take()),
     }
 }
 

@@ -1,12 +1,14 @@
 //! Executes the commands that a script or custom command calls (`redis.call`), and checks which commands and keys it
 //! may use.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use crate::base::limits::SCRIPT_RECOUNTED_BYTES_MAX;
 use crate::base::metrics::count_error_reply;
 use crate::base::slot::{Placement, slot_of};
 use crate::catalog::{Catalog, Feature, UndeclaredKeys};
-use crate::command::lua::Server;
+use crate::command::lua::{self, Server};
 use crate::data::acl::{Permission, User};
 use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, parse_int};
 
@@ -14,7 +16,7 @@ use super::access::takes_value_for_get_option;
 use super::context::Context;
 use super::eventual::eventual_db_error;
 use super::families::keys::reads_access_clock;
-use super::families::pubsub::{Fanout, SPUBLISH_ID};
+use super::families::pubsub::Fanout;
 use super::introspect::command_under;
 use super::levels::parse_with_prefix_under;
 use super::once::node_dependent_reply_error;
@@ -24,11 +26,12 @@ use super::replicaof::READ_ONLY;
 use super::resolve::resolve_with;
 use super::runner::Listener;
 use super::script_cost::ValueSizes;
-use super::script_data::DataGrowth;
-use super::script_stop::StopControl;
+use super::script_data::{DataGrowth, is_oversized_reply_error};
+use super::script_stop::{StopControl, rerun_request};
+use super::script_undo;
 use super::session::parse_database;
 use super::spec::{Flags, KeyScope, Outcome, Route, Spec};
-use super::subscriber_counts::{SubscriberCountKind, SubscriberCounts};
+use super::subscriber_counts::{SubscriberCountKind, SubscriberCounts, receiver_kinds};
 use super::transaction::for_each_db_key;
 
 /// The interface through which a script runs nested commands. Implemented in `runner.rs`.
@@ -138,6 +141,11 @@ pub(super) struct ScriptCallHandler<'s, 'c> {
     stop_control: Option<StopControl>,
     /// The error of the last call, which is not counted yet.
     last_error: Option<Error>,
+    /// The last error that Redis would not have given. If the script ends with it, the server has stopped the script.
+    limit_error: Option<Error>,
+    /// The channels whose counts were guessed, and the total length of their names. If there are any, the script is undone
+    /// and runs again.
+    channels_to_recount: (BTreeSet<Vec<u8>>, usize),
 }
 
 impl<'s, 'c> ScriptCallHandler<'s, 'c> {
@@ -166,6 +174,8 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             subscriber_counts: None,
             stop_control: None,
             last_error: None,
+            limit_error: None,
+            channels_to_recount: Default::default(),
         }
     }
 
@@ -182,13 +192,14 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             is_function,
             self.is_read_only,
         ));
-        let mut outcome = match run(&mut self) {
+        if !self.is_read_only && self.context.supports(Feature::UndoneScripts) {
+            self.context.sink.open_undo_log();
+        }
+        let outcome = match run(&mut self) {
             Reply::Error(error) => Err(error),
             reply => Ok(reply),
         };
-        if let Some(control) = self.stop_control.take() {
-            outcome = control.finish(outcome, self.runner.listener());
-        }
+        let outcome = self.finish(outcome);
         // An error that has ended the script is counted as the script's reply.
         let has_ended_script = |last: &mut Error| {
             outcome
@@ -198,6 +209,51 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         self.last_error.take_if(has_ended_script);
         self.count_last_error();
         outcome
+    }
+
+    /// Commits or undoes a Lua script. Returns its reply, given the `outcome` of its code.
+    fn finish(&mut self, outcome: Outcome<'static>) -> Outcome<'static> {
+        let ends_with = |limit: &Error| {
+            let error = outcome.as_ref().err();
+            error.is_some_and(|error| error.0.starts_with(&*limit.0))
+        };
+        let is_stopped = self.limit_error.as_ref().is_some_and(ends_with);
+        let control = self.stop_control.take().expect("a Lua script has one");
+        let (channels, _) = &self.channels_to_recount;
+        let rerun = (!channels.is_empty() && control.may_rerun())
+            .then(|| rerun_request(channels.iter().map(Vec::as_slice)));
+        let outcome = control.finish(outcome, self.runner.listener());
+        if !is_stopped && rerun.is_none() {
+            self.commit();
+            return outcome;
+        }
+        let is_undone = self.context.sink.undo.is_open();
+        if is_undone {
+            self.context.undo_script();
+        }
+        match rerun {
+            Some(request) => Err(request),
+            None if is_undone
+                || self.is_read_only && self.context.supports(Feature::UndoneScripts) =>
+            {
+                outcome.map_err(lua::without_effect)
+            }
+            None => outcome,
+        }
+    }
+
+    fn commit(&mut self) {
+        if self.context.sink.undo.is_open() {
+            let fanout = self.fanout();
+            script_undo::commit(self.context, self.runner.listener(), fanout);
+        }
+    }
+
+    /// Notes that `error` is due to a limit of this server.
+    #[cold]
+    fn at_limit(&mut self, error: Error) -> Error {
+        self.limit_error = Some(error.clone());
+        error
     }
 
     fn count_last_error(&mut self) {
@@ -251,10 +307,10 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         if self.context.is_reply_stored
             && let Some(error) = node_dependent_reply_error(spec)
         {
-            return Err(error);
+            return Err(self.at_limit(error));
         }
         if is_eventually_consistent && let Some(error) = eventual_db_error(spec, args) {
-            return Err(error);
+            return Err(self.at_limit(error));
         }
         if !self.allows_denyoom && spec.flags.has(Flags::DENYOOM) {
             return Err(Error::OUT_OF_MEMORY);
@@ -266,7 +322,9 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         self.allows_denyoom |= spec.flags.has(Flags::WRITE);
         match self.allowed_keys {
             AllowedKeys::All(declared) => self.report_cross_slot(declared, spec, args),
-            _ => self.check_keys(spec, args)?,
+            _ => self
+                .check_keys(spec, args)
+                .map_err(|error| self.at_limit(error))?,
         }
         let (context, db) = (&*self.context, self.db);
         // Redis flags `DIGEST` and `DELEX` as fast, although they may hash an entire value.
@@ -278,7 +336,8 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         };
         let charge = self
             .data_growth
-            .before_call(&ValueSizes { context, db }, spec, args)?;
+            .before_call(&ValueSizes { context, db }, spec, args)
+            .map_err(|error| self.at_limit(error))?;
         self.runner.listener().on_script_call(db, spec, args);
         let reply = self.run_command(spec, args);
         let context = &*self.context;
@@ -294,10 +353,17 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     /// Runs a call that has passed all checks.
     #[inline]
     fn run_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Reply<'static> {
-        let context = &mut *self.context;
-        self.has_read_access_clock |= reads_access_clock(spec, context)
-            && context.local_shard().is_none()
+        self.has_read_access_clock |= reads_access_clock(spec, self.context)
+            && self.context.local_shard().is_none()
             && !self.may_outer_script_write;
+        // From here on, a limit may stop the script on only some replicas, so it must not decide about its effects.
+        if self.has_read_access_clock
+            && self.stop_control.is_some()
+            && self.channels_to_recount.0.is_empty()
+        {
+            self.commit();
+        }
+        let context = &mut *self.context;
         context.may_caller_write =
             self.may_outer_script_write || (!self.is_read_only && !self.has_read_access_clock);
         (context.in_script, context.sink.scanned_units) = (true, 0);
@@ -498,8 +564,33 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         };
         let counts = self
             .subscriber_counts
-            .get_or_insert_with(|| SubscriberCounts::decode(bytes, self.args));
-        counts.subscriber_count(channel, kinds)
+            .get_or_insert_with(|| SubscriberCounts::for_script(bytes, self.args));
+        let found = counts.subscriber_count(channel, kinds);
+        let (channels, bytes) = &mut self.channels_to_recount;
+        if found.needs_recount
+            && !self.has_read_access_clock
+            && self
+                .stop_control
+                .as_ref()
+                .is_some_and(StopControl::may_rerun)
+            && *bytes + channel.len() < SCRIPT_RECOUNTED_BYTES_MAX
+            && channels.insert(channel.to_vec())
+        {
+            *bytes += channel.len() + 1;
+        }
+        found.count
+    }
+
+    /// How the script's messages reach the other nodes; `None` if this node does not publish them.
+    fn fanout(&self) -> Option<Fanout> {
+        // In an eventually consistent database, only the node that the client is connected to publishes. Normally no
+        // other node runs the script, but a script that entered the Raft log just before the database became eventually
+        // consistent runs on every replica.
+        let (catalog, is_origin) = (self.context.catalog, self.context.is_origin);
+        match catalog.is_eventually_consistent(self.db.into()) {
+            true => is_origin.then_some(Fanout::Cluster),
+            false => Some(Fanout::Replica { is_origin }),
+        }
     }
 
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>) -> Outcome<'static> {
@@ -507,26 +598,16 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             return Err(WRITE_IN_READ_ONLY_SCRIPT);
         }
         self.before_effect()?;
-        // In an eventually consistent database, only the node that the client is connected to publishes. Normally no
-        // other node runs the script, but a script that entered the Raft log just before the database became eventually
-        // consistent runs on every replica.
-        let is_origin = self.context.is_origin;
-        let fanout = match self
-            .context
-            .catalog
-            .is_eventually_consistent(self.db.into())
-        {
-            true => is_origin.then_some(Fanout::Cluster),
-            false => Some(Fanout::Replica { is_origin }),
-        };
-        if let Some(fanout) = fanout {
+        if self.context.sink.undo.is_open() {
+            let charged = self.data_growth.before_message(self.context, args);
+            charged.map_err(|error| self.at_limit(error))?;
+            script_undo::hold_message(self.context, spec, args);
+        } else if let Some(fanout) = self.fanout() {
             self.runner.listener().publish(spec, args, fanout);
         }
-        let kinds: &[SubscriberCountKind] = match spec.id {
-            SPUBLISH_ID => &[SubscriberCountKind::ShardChannel],
-            _ => &[SubscriberCountKind::Channel, SubscriberCountKind::Pattern],
-        };
-        Ok(Reply::Int(self.subscriber_count(args.get(1), kinds)))
+        Ok(Reply::Int(
+            self.subscriber_count(args.get(1), receiver_kinds(spec)),
+        ))
     }
 
     /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
@@ -576,7 +657,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             // between nodes.
             "wait" => validate_wait_args(args).map(|()| Reply::Int(0))?,
             "waitaof" => validate_wait_args(args).map(|()| Reply::Array(vec![Reply::Int(0); 2]))?,
-            _ => return Err(NOT_ALLOWED_IN_SCRIPT),
+            _ => return Err(self.at_limit(NOT_ALLOWED_IN_SCRIPT)),
         })
     }
 }
@@ -610,8 +691,15 @@ impl Server for ScriptCallHandler<'_, '_> {
         self.count_last_error();
         if let Reply::Error(error) = &reply {
             self.last_error = Some(error.clone());
+            if is_oversized_reply_error(error) {
+                self.on_limit(error);
+            }
         }
         reply
+    }
+
+    fn on_limit(&mut self, error: &Error) {
+        self.limit_error = Some(error.clone());
     }
 
     fn on_progress(&mut self) {

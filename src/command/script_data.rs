@@ -8,9 +8,11 @@
 use crate::base::limits::{
     SCRIPT_ELEMENT_OVERHEAD_BYTES, SCRIPT_ESTIMATED_WRITE_BYTES_MAX, SCRIPT_KEY_OVERHEAD_BYTES,
 };
+use crate::catalog::Feature;
 use crate::data::value::{StreamId, ValueRef};
 use crate::net::resp::{Args, Error, Reply};
 
+use super::context::Context;
 use super::script_cost::ValueSizes;
 use super::spec::{Flags, Group, Route, Spec};
 
@@ -65,10 +67,7 @@ impl DataGrowth {
         if spec.flags.has(Flags::DENYOOM)
             && self.added_bytes + 2 * args.wire_len() as i64 > limit as i64
         {
-            return Err(Error::new(format!(
-                "OOM the script would add more than {limit} bytes of data. Write less at a time, or set \
-                 script-max-memory. Its earlier writes stay"
-            )));
+            return Err(limit_error(sizes.context, limit));
         }
         Ok(match spec.name {
             // The key moves to another database, so no memory is freed.
@@ -82,13 +81,29 @@ impl DataGrowth {
                 PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args))
             }
             _ => match destination_index(sizes, spec, args) {
+                Some(arg_index) if is_kept_for_undo(sizes, args.get(arg_index)) => {
+                    PendingCharge::DeepSizeChange(arg_index, 0)
+                }
                 Some(arg_index) => {
                     PendingCharge::DeepSizeChange(arg_index, deep_size(sizes, args.get(arg_index)))
                 }
                 None if self.charge_arguments(args) => PendingCharge::Nothing,
-                None => PendingCharge::ShallowSizeChange(shallow_size_of_keys(sizes, spec, args)),
+                None => PendingCharge::ShallowSizeChange(freeable_size_of_keys(sizes, spec, args)),
             },
         })
+    }
+
+    /// Charges a message that is held until the script ends.
+    ///
+    /// # Errors
+    /// It does not fit within the limit.
+    pub fn before_message(&mut self, context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
+        let added_bytes = self.added_bytes + args.wire_len() as i64;
+        if let Some(limit) = self.limit.filter(|limit| added_bytes > *limit as i64) {
+            return Err(limit_error(context, limit));
+        }
+        self.added_bytes = added_bytes;
+        Ok(())
     }
 
     /// Charges the size of the arguments as an estimate. Returns false, charging nothing, if `estimate_budget_bytes` is
@@ -126,6 +141,24 @@ impl DataGrowth {
     }
 }
 
+fn limit_error(context: &Context<'_>, limit: u64) -> Error {
+    let consequence = match context.supports(Feature::UndoneScripts) {
+        true => "",
+        false => ". Its earlier writes stay",
+    };
+    Error::new(format!(
+        "OOM the script would add more than {limit} bytes of data. Write less at a time, or set \
+         script-max-memory{consequence}"
+    ))
+}
+
+/// Whether a key's value is older than the script, which therefore keeps it for its undo when it replaces it.
+fn is_kept_for_undo(sizes: &ValueSizes<'_, '_>, key: &[u8]) -> bool {
+    let context = sizes.context;
+    let entry = context.dataset.peek(sizes.db.into(), key, context.now_ms);
+    context.sink.undo.is_open() && entry.is_some_and(|entry| entry.version() != context.version)
+}
+
 /// The argument index of a destination key, whose new value may be much larger than the command's arguments.
 fn destination_index(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>) -> Option<usize> {
     match sizes.name_for_estimates(spec, args) {
@@ -144,6 +177,22 @@ fn shallow_size_of_keys(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>)
     spec.for_each_key(args, |arg_index| {
         let key = args.get(arg_index);
         bytes += sizes.measure(key, |value| shallow_size(key, value));
+    });
+    bytes as i64
+}
+
+/// Like [`shallow_size_of_keys`], without the values that a command replaces or deletes but does not free.
+fn freeable_size_of_keys(sizes: &ValueSizes<'_, '_>, spec: &Spec, args: Args<'_>) -> i64 {
+    let replaces_values = matches!(
+        spec.name,
+        "del" | "getdel" | "getset" | "mset" | "psetex" | "set" | "setex" | "unlink"
+    );
+    let mut bytes = 0;
+    spec.for_each_key(args, |arg_index| {
+        let key = args.get(arg_index);
+        if !(replaces_values && is_kept_for_undo(sizes, key)) {
+            bytes += sizes.measure(key, |value| shallow_size(key, value));
+        }
     });
     bytes as i64
 }
@@ -262,7 +311,12 @@ pub(super) fn reject_oversized_reply<'k>(spec: &Spec, reply: Reply<'k>, limit: u
         return reply;
     }
     Reply::Error(Error::new(format!(
-        "OOM the reply to the script's call is larger than {limit} bytes. Read less at a time, or set \
-         script-max-memory"
+        "{OVERSIZED_REPLY} {limit} bytes. Read less at a time, or set script-max-memory"
     )))
+}
+
+const OVERSIZED_REPLY: &str = "OOM the reply to the script's call is larger than";
+
+pub(super) fn is_oversized_reply_error(error: &Error) -> bool {
+    error.0.starts_with(OVERSIZED_REPLY)
 }

@@ -7,6 +7,9 @@
 //! - only the node that owes the reply keeps running it, and there it can be killed;
 //! - if it then tries to write or publish, it ends with [`RERUN`], and its client's node logs it again as an ordinary
 //!   script. Meanwhile that node holds back the client's later requests, so they stay in order.
+//!
+//! A provisional script that lacks a subscriber count is undone, and runs again in the same way
+//! (`subscriber_counts.rs`).
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -21,6 +24,30 @@ use super::spec::{Outcome, Spec};
 
 /// The reply of a script that has stopped without effect and must run again. No client sees it.
 pub const RERUN: Error = Error::from_static("TRYAGAIN the script has stopped without effect");
+
+/// Like [`RERUN`], for a script that needs the subscribers of `channels` counted. Each follows in hex, after a colon.
+pub(super) fn rerun_request<'n>(channels: impl Iterator<Item = &'n [u8]>) -> Error {
+    let mut text = RERUN.0.into_owned();
+    for channel in channels {
+        text.push(':');
+        let digits = channel.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+    }
+    Error::new(text)
+}
+
+/// The channels of a [`rerun_request`] or of [`RERUN`]. `None` for the text of any other error.
+pub fn parse_rerun_request(text: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut parts = text.split(|byte| *byte == b':');
+    parts.next().filter(|first| *first == RERUN.0.as_bytes())?;
+    let digit = |digit: u8| char::from(digit).to_digit(16);
+    let byte = |[high, low]: &[u8; 2]| Some((digit(*high)? << 4 | digit(*low)?) as u8);
+    let channel = |hex: &[u8]| match hex.as_chunks() {
+        (pairs, []) => pairs.iter().map(byte).collect(),
+        _ => None,
+    };
+    parts.map(channel).collect()
+}
 
 /// A script that has run for a while, and of which it is known whether it can be killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +105,11 @@ impl StopControl {
     fn is_without_effect(&self) -> bool {
         let is_too_late = self.mode.is_provisional && lua::work_spent() > SCRIPT_PROVISIONAL_WORK;
         !self.has_effect && (self.is_read_only || is_too_late)
+    }
+
+    /// Whether the script's client would send it again after a [`rerun_request`].
+    pub fn may_rerun(&self) -> bool {
+        self.mode.is_provisional && self.stop_reason.is_none()
     }
 
     /// Called before the script writes or publishes.
@@ -146,7 +178,10 @@ impl StopControl {
         match (self.stop_reason, outcome) {
             (Some(reason), _) => Err(reason),
             // A script may return any error, but must not cause a second run of itself.
-            (None, Err(error)) if self.mode.is_provisional && error.0 == RERUN.0 => {
+            (None, Err(error))
+                if self.mode.is_provisional
+                    && parse_rerun_request(error.0.as_bytes()).is_some() =>
+            {
                 Err(Error::new(format!("{}.", error.0)))
             }
             (None, outcome) => outcome,

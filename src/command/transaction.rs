@@ -16,6 +16,7 @@ use crate::net::resp::{Args, Error, Reply, Span};
 use super::context::Context;
 use super::once::{ONCE_ID, RECEIPT_ARGUMENT_COUNT};
 use super::spec::{Category, Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
+use super::subscriber_counts::{SubscriberCounts, receiver_kinds};
 use super::table::by_id;
 use super::user_names::user_or_deny_all;
 use super::{cross_group, custom, eval, mutation, replicaof};
@@ -217,9 +218,12 @@ fn visit_keys(
     let mut spans = Vec::new();
     let mut scope = spec.for_each_key(args, |_| {});
     for queued in transaction.iter_from(2) {
-        if let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) {
-            scope = scope.max(visit_keys(catalog, spec, db, args, visit));
-        }
+        scope = scope.max(match decode_queued_command(queued, &mut spans) {
+            // Messages keep the order of the log only if no shard runs ahead.
+            Some((spec, ..)) if spec.is_publish_command() => KeyScope::All,
+            Some((spec, db, args)) => visit_keys(catalog, spec, db, args, visit),
+            None => continue,
+        });
     }
     scope
 }
@@ -272,13 +276,20 @@ pub(super) fn run_queued_commands(
     args: Args<'_>,
     mut run: impl RunQueued,
 ) -> Vec<Reply<'static>> {
-    let mut spans = Vec::new();
+    let (mut spans, mut counts) = (Vec::new(), None);
     let replies = args
         .iter_from(2)
         .map(|queued| match decode_queued_command(queued, &mut spans) {
             Some((spec, db, args)) => {
                 context.user = acl_user(queued, context.latest_catalog());
-                run(context, spec, db, args)
+                let reply = run(context, spec, db, args);
+                match context.subscriber_counts {
+                    Some(bytes) if spec.is_publish_command() => {
+                        let counts = counts.get_or_insert_with(|| SubscriberCounts::decode(bytes));
+                        Reply::Int(counts.of_counted(args.get(1), receiver_kinds(spec)))
+                    }
+                    _ => reply,
+                }
             }
             None if mutation::parse_header(queued)
                 .is_some_and(|header| header.id == FIXED_REPLY_COMMAND_ID) =>

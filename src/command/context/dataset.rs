@@ -12,7 +12,8 @@ use crate::base::slot_set::SlotSet;
 use crate::catalog::Feature;
 use crate::command::spec::Spec;
 use crate::data::keyspace::{
-    Database, EntryRef, Keyspace, LoanKey, ScanOrderRange, ScanPage, UnconfirmedPops,
+    Database, EntryRef, FlushedKeys, Keyspace, LoanKey, ScanOrderRange, ScanPage, UnconfirmedPops,
+    WriteHandle,
 };
 use crate::data::value::DeserializeError;
 use crate::data::value::chunk::{EntryHead, EntryRecord};
@@ -311,7 +312,51 @@ impl Context<'_> {
 
     /// Exchanges two databases, and gives all their keys `version`.
     pub fn swap_databases(&mut self, a: usize, b: usize, version: u64) {
+        self.save_database(a);
+        self.save_database(b);
         self.dataset.keyspace.swap(a, b, version, self.sink);
+        if self.sink.undo.is_open() && self.dataset.shard + 1 == self.dataset.shard_count {
+            self.sink.undo.after_swap(a, b);
+        }
+    }
+
+    /// Runs `flush`, which removes the keys of database `db` from the current shard.
+    pub fn flush_database(
+        &mut self,
+        db: usize,
+        flush: impl FnOnce(&mut WriteHandle<'_>) -> FlushedKeys,
+    ) {
+        self.save_database(db);
+        let keys = flush(&mut self.write_handle_of(db));
+        if self.sink.undo.is_open() {
+            self.sink
+                .undo
+                .keep_flushed(self.dataset.shard, db as u8, keys);
+        }
+    }
+
+    fn save_database(&mut self, db: usize) {
+        if self.sink.undo.is_open() {
+            let dataset = &self.dataset;
+            assert!(
+                dataset.is_complete(),
+                "a script changes a database on all shards"
+            );
+            self.sink
+                .undo
+                .before_database_change(dataset.shard, db as u8, dataset.keyspace);
+        }
+    }
+
+    /// Undoes the running script.
+    pub(in crate::command) fn undo_script(&mut self) {
+        let dataset = &mut self.dataset;
+        let mut keyspaces = Vec::from_iter(&mut *dataset.others);
+        match keyspaces.get_mut(dataset.shard) {
+            Some(placeholder) => *placeholder = dataset.keyspace,
+            None => keyspaces.push(dataset.keyspace),
+        }
+        self.sink.undo(&mut keyspaces);
     }
 
     /// [`Context::entry`] for a key on any shard, such as one that the command computes while it runs.

@@ -29,6 +29,7 @@ pub(crate) mod redis;
 mod render;
 mod replica;
 pub(crate) mod streams;
+mod undo;
 mod versions;
 
 use std::fs;

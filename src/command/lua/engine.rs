@@ -254,7 +254,7 @@ impl Engine {
     /// script's SHA-1 or the function's name, and appears in errors.
     ///
     /// # Errors
-    /// The script fails, or its snapshot cannot be built.
+    /// The script exceeds a limit, or its snapshot cannot be built. Its own error is a reply.
     pub fn run(
         &mut self,
         key: CacheKey<'_>,
@@ -303,9 +303,11 @@ impl Engine {
         } else if is_spent {
             Err(errors::work_limit_error(&input.limits))
         } else if failed {
-            Err(ScriptFailure::from_stack(lua, lua.top()).into_error(name))
+            Ok(Reply::Error(
+                ScriptFailure::from_stack(lua, lua.top()).into_error(name),
+            ))
         } else {
-            Ok(reply::lua_to_reply(lua, lua.top(), protocol, input))
+            reply::lua_to_reply(lua, lua.top(), protocol, input)
         }
     }
 }

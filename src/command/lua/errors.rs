@@ -37,11 +37,20 @@ pub fn memory_limit_error(limits: &Limits) -> Error {
     }
 }
 
+const WRITES_STAY: &str = "Its earlier writes stay, they are not rolled back";
+
 fn limit_exceeded_error(setting: &str, value: u64) -> Error {
     Error::new(format!(
-        "ERR the script was stopped: it exceeded {setting} ({value}). Its earlier writes stay, \
-         they are not rolled back"
+        "ERR the script was stopped: it exceeded {setting} ({value}). {WRITES_STAY}"
     ))
+}
+
+/// Rewords a limit's error for a script that was undone.
+pub fn without_effect(error: Error) -> Error {
+    match error.0.strip_suffix(WRITES_STAY) {
+        Some(reason) => Error::new(format!("{reason}It has had no effect")),
+        None => error,
+    }
 }
 
 /// Pushes an error as `redis.pcall` returns it: a table whose `err` field starts with an error code.

@@ -26,6 +26,9 @@ pub trait Server {
     /// Called about once per millisecond of work, between two calls. May [stop](super::stop_script) the script.
     fn on_progress(&mut self) {}
 
+    /// Called with an error that is due to one of the engine's limits, and is not the script's own.
+    fn on_limit(&mut self, _error: &Error) {}
+
     /// `redis.acl_check_cmd`: whether the user may run this command.
     ///
     /// # Errors

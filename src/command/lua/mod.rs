@@ -49,7 +49,7 @@ pub use cache::{set_compiled_bytes_max, total_compiled_bytes};
 pub use call_sites::CallSite;
 use engine::{BaseSnapshotKey, stack};
 pub use engine::{compiled_bytes, drop_idle_compiled, retain_compiled};
-pub use errors::is_work_limit_error;
+pub use errors::{is_work_limit_error, without_effect};
 use ffi::Lua;
 pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
 pub use version::Version;
@@ -95,7 +95,7 @@ pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server)
     };
     let push_code = |lua| compile(lua, shebang::parse_script(source)?.1);
     let reply = engine::with_engine(|engine| engine.run(key, sha, input, server, push_code));
-    reply.unwrap_or_else(Reply::Error)
+    reply.unwrap_or_else(|error| stopped(error, server))
 }
 
 /// Loads a function library: `#!lua name=mylib`, followed by code that calls `redis.register_function`.
@@ -135,7 +135,13 @@ pub fn call_function(
     let name = errors::lossy_string(function);
     let push_code = |lua| parse_and_load_library(lua, source).map(drop);
     let reply = engine::with_engine(|engine| engine.run(key, &name, input, server, push_code));
-    reply.unwrap_or_else(Reply::Error)
+    reply.unwrap_or_else(|error| stopped(error, server))
+}
+
+/// The reply of a script that the engine has stopped.
+fn stopped(error: Error, server: &mut dyn Server) -> Reply<'static> {
+    server.on_limit(&error);
+    Reply::Error(error)
 }
 
 /// Compiles a script and pushes the resulting function onto the Lua stack.

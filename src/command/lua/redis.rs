@@ -101,7 +101,9 @@ fn copy_arguments(lua: Lua, run: &mut ScriptRun<'_>) -> Result<(), &'static str>
             LuaType::String => {
                 let bytes = lua.bytes(index).unwrap_or_default();
                 if start + bytes.len() > run.input.limits.reply_bytes_max() {
-                    return Err("ERR the arguments of this command are too long");
+                    const TOO_LONG: &str = "ERR the arguments of this command are too long";
+                    run.server.on_limit(&Error::from_static(TOO_LONG));
+                    return Err(TOO_LONG);
                 }
                 run.arguments.extend_from_slice(bytes);
             }

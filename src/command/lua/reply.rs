@@ -34,12 +34,15 @@ pub fn push_special_field(lua: Lua, table: i32, name: &str) -> LuaType {
 }
 
 /// Converts a script's result to a reply. `script_protocol` is the protocol set by `redis.setresp`.
+///
+/// # Errors
+/// The reply is too large.
 pub fn lua_to_reply(
     lua: Lua,
     index: i32,
     script_protocol: Protocol,
     input: &Input<'_>,
-) -> Reply<'static> {
+) -> Result<Reply<'static>, Error> {
     let bytes_max = input.limits.reply_bytes_max();
     let mut converter = ReplyConverter {
         lua,
@@ -48,13 +51,11 @@ pub fn lua_to_reply(
         bytes_left: bytes_max,
     };
     lua.set_top(index);
-    match converter.pop_reply(SCRIPT_REPLY_DEPTH_MAX) {
-        Some(reply) => reply,
-        None => Error::new(format!(
+    converter.pop_reply(SCRIPT_REPLY_DEPTH_MAX).ok_or_else(|| {
+        Error::new(format!(
             "ERR the script's reply has more than {bytes_max} bytes"
         ))
-        .into(),
-    }
+    })
 }
 
 struct ReplyConverter {

@@ -195,17 +195,28 @@ pub struct Transaction {
     pub is_pausable: bool,
     /// Whether any queued command may allocate memory.
     pub may_allocate: bool,
-    /// Whether any queued command acts on the node or the connection rather than on keys.
+    /// Whether any queued command acts on the node or the connection rather than on keys. `PUBLISH` does not count.
     pub has_session_commands: bool,
+    pub has_key_commands: bool,
+    /// Whether any queued command is `PUBLISH` or `SPUBLISH`.
+    pub has_messages: bool,
+    /// Whether those count as key commands. `EXEC` decides it.
+    pub logs_messages: bool,
+    /// The positions in the queue whose session commands have yet to run before the key commands. One that has run is
+    /// empty in the queue, and has its reply in `early_replies`.
+    pub early_positions: std::ops::Range<usize>,
+    pub early_replies: VecDeque<Vec<u8>>,
+    /// Whether one of those commands changes something, so that the transaction can no longer fail as a whole.
+    pub has_early_effects: bool,
     /// The hash slots that the queued key commands need, taken together. In a cluster of several Raft groups, this
     /// determines which group must run them.
     pub placement: crate::base::slot::Placement,
     pub phase: ExecPhase,
 }
 
-/// The phase of a transaction. Its *key commands*, which act on the keyspace, run first and atomically. Its *session
-/// commands*, which act on the node or the connection, run afterwards. Without session commands, the `Transaction` is
-/// dropped at `EXEC`.
+/// The phase of a transaction. Its *key commands*, which act on the keyspace, run atomically. Its *session
+/// commands*, which act on the node or the connection, run afterwards, except for the *early* ones. Each of those passes
+/// through the phases of the key commands. Without session commands, the `Transaction` is dropped at `EXEC`.
 #[derive(Debug, Default)]
 pub enum ExecPhase {
     #[default]

@@ -13,6 +13,7 @@
 //! - A command that changes more keys than it names, such as `FLUSHDB`, records one database-wide event on each shard.
 //!   So the number of recorded changes is bounded by the length of the command.
 //! - If no event is requested, nothing is recorded.
+//! - While a script can be undone, its changes are held (`held_events.rs`). Listeners never see those of an undone one.
 //!
 //! Keyspace notifications are derived from the event and the command. In the table, `name` is Redis' event name for the
 //! command: the command's own name, with a few exceptions (`SETEX` is `set`, `DECR` is `incrby`, `LMOVE` is `lpop` of
@@ -41,8 +42,11 @@
 
 use crate::data::value::Text;
 
+use super::Keyspace;
+use super::held_events::{HeldEvent, HeldEvents};
 use super::propagation::PropagationBuffer;
 use super::read_sample::ReadSample;
+use super::undo_log::UndoLog;
 
 /// What happened to a key, or to a whole database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -182,9 +186,40 @@ pub struct ChangeSink {
     /// The work done by the last command's search, such as the number of list elements or 256-byte bitmap blocks that
     /// it compared. It counts against a script's work limit.
     pub scanned_units: usize,
+    /// What the running script has overwritten.
+    pub undo: UndoLog,
+    /// The events of that script.
+    pub held: HeldEvents,
+    /// The number of commands in `propagated` that precede that script.
+    propagated_before_script: usize,
 }
 
 impl ChangeSink {
+    /// Starts to save what commands overwrite.
+    pub fn open_undo_log(&mut self) {
+        self.undo.open();
+        self.propagated_before_script = self.propagated.command_count();
+    }
+
+    /// Keeps the changes since [`ChangeSink::open_undo_log`], and passes the held events to `release`.
+    pub fn close_undo_log(&mut self, release: impl FnMut(HeldEvent<'_>)) {
+        self.undo.close();
+        self.held.drain(release);
+    }
+
+    /// Undoes those changes in `keyspaces`: those of all shards, or the only one that the script could reach.
+    pub fn undo(&mut self, keyspaces: &mut [&mut Keyspace]) {
+        self.undo.undo(keyspaces);
+        self.held.clear();
+        self.propagated.truncate(self.propagated_before_script);
+    }
+
+    /// Drains the recorded changes into the held events, as `hold` encodes them.
+    pub fn hold_changes(&mut self, hold: impl FnOnce(&mut HeldEvents, &[Change])) {
+        hold(&mut self.held, &self.changes);
+        self.changes.clear();
+    }
+
     /// Selects the events to record.
     #[inline]
     pub fn set_filter(&mut self, events: EventSet) {

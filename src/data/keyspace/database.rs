@@ -53,6 +53,19 @@ pub struct Database {
     pub(super) snapshot: Option<Box<DbSnapshot>>,
 }
 
+/// The keys that a flush has removed from a database. Dropping them frees them.
+pub struct FlushedKeys {
+    /// `None` if a running snapshot has retained it.
+    table: Option<Table>,
+    slot_counts: SlotCounts,
+    volatile_keys: usize,
+    expiry_ms_sum: u128,
+    volatile_hashes: usize,
+    heap_bytes: usize,
+    largest_entry_bytes: usize,
+    expiry_index: ExpiryIndex,
+}
+
 impl Database {
     /// An empty database.
     pub fn new(seed: u64) -> Self {
@@ -402,34 +415,50 @@ impl Database {
     }
 
     /// Removes every key, which counts as a deletion in every slot. O(1).
-    pub(super) fn clear(&mut self, version: u64) {
+    pub(super) fn clear(&mut self, version: u64) -> FlushedKeys {
         self.tombstones.clear(version);
-        self.remove_all_keys();
+        self.remove_all_keys()
     }
 
     /// Removes every key, which counts as a deletion in those of `slots` that have keys. O(slots).
-    pub(super) fn clear_by_slot(&mut self, slots: &SlotSet, version: u64) {
+    pub(super) fn clear_by_slot(&mut self, slots: &SlotSet, version: u64) -> FlushedKeys {
         for slot in self.slot_counts.occupied_slots() {
             if slots.contains(slot) {
                 self.tombstones.record(slot, version);
             }
         }
-        self.remove_all_keys();
+        self.remove_all_keys()
     }
 
     /// A large table is freed in the background, once no checkpoint reads it.
-    fn remove_all_keys(&mut self) {
-        self.slot_counts = SlotCounts::default();
+    fn remove_all_keys(&mut self) -> FlushedKeys {
         self.export.stop();
         self.dirty_keys.invalidate();
-        (self.volatile_keys, self.expiry_ms_sum) = (0, 0);
-        self.volatile_hashes = 0;
-        (self.heap_bytes, self.largest_entry_bytes) = (0, 0);
-        self.expiry_index = ExpiryIndex::default();
         let table = std::mem::replace(&mut self.table, Table::new(self.seed));
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.on_flush(table);
+        FlushedKeys {
+            table: match &mut self.snapshot {
+                Some(snapshot) => snapshot.on_flush(table),
+                None => Some(table),
+            },
+            slot_counts: std::mem::take(&mut self.slot_counts),
+            volatile_keys: std::mem::take(&mut self.volatile_keys),
+            expiry_ms_sum: std::mem::take(&mut self.expiry_ms_sum),
+            volatile_hashes: std::mem::take(&mut self.volatile_hashes),
+            heap_bytes: std::mem::take(&mut self.heap_bytes),
+            largest_entry_bytes: std::mem::take(&mut self.largest_entry_bytes),
+            expiry_index: std::mem::take(&mut self.expiry_index),
         }
+    }
+
+    /// Replaces all keys with those of a flush in the same script.
+    pub(super) fn undo_flush(&mut self, keys: FlushedKeys) {
+        let retained = || self.snapshot.as_mut()?.undo_flush();
+        let table = keys.table.or_else(retained);
+        self.table = table.expect("the snapshot has retained the table");
+        (self.slot_counts, self.expiry_index) = (keys.slot_counts, keys.expiry_index);
+        (self.volatile_keys, self.expiry_ms_sum) = (keys.volatile_keys, keys.expiry_ms_sum);
+        (self.heap_bytes, self.largest_entry_bytes) = (keys.heap_bytes, keys.largest_entry_bytes);
+        self.volatile_hashes = keys.volatile_hashes;
     }
 
     /// Records a `SWAPDB`, after which `WATCH` sees every key as changed.

@@ -194,11 +194,18 @@ impl DbSnapshot {
         }
     }
 
-    /// Retains the table that `FLUSHDB` or `FLUSHALL` has removed, if the scan still needs it.
-    pub fn on_flush(&mut self, table: Table) {
-        if !self.is_scan_done && self.flushed_table.is_none() {
-            self.flushed_table = Some(table);
+    /// Retains the table that `FLUSHDB` or `FLUSHALL` has removed, if the scan still needs it. Otherwise returns it.
+    pub fn on_flush(&mut self, table: Table) -> Option<Table> {
+        if self.is_scan_done || self.flushed_table.is_some() {
+            return Some(table);
         }
+        self.flushed_table = Some(table);
+        None
+    }
+
+    /// Gives back the table that [`DbSnapshot::on_flush`] has retained. The scan must not have advanced since.
+    pub fn undo_flush(&mut self) -> Option<Table> {
+        self.flushed_table.take()
     }
 
     /// Moves the buffered pre-images to `out`. Each chunk must begin with this.

@@ -9,6 +9,7 @@
 //! - While a checkpoint is being written, a key's old value is saved before the key changes (copy-on-write).
 //! - Commands change keys only through the write handle (`write_handle.rs`), which reports each change to the change
 //!   sink (`change_sink.rs`), an event buffer for listeners such as keyspace notifications.
+//! - The write handle also saves what a script overwrites (`undo_log.rs`). Only an undo gives a key an earlier version.
 //! - No replicated state depends on the hash table's layout, on allocations or on access clocks. Logged commands have no
 //!   access to them (`command/context/dataset.rs`).
 //!
@@ -25,6 +26,7 @@ mod dirty_keys;
 mod entry;
 mod expiry;
 mod export;
+mod held_events;
 mod import;
 mod inspector;
 mod key_counts;
@@ -40,6 +42,7 @@ mod slot_loan;
 mod snapshot;
 mod table;
 mod unconfirmed_pops;
+mod undo_log;
 mod unowned_keys;
 mod victims;
 mod write_handle;
@@ -47,7 +50,7 @@ mod write_handle;
 pub use access::AccessTracking;
 pub use change_sink::{Change, ChangeSink, Event, EventSet};
 pub use compact::{CompactionPace, CompactionProgress, CompactionStats};
-pub use database::Database;
+pub use database::{Database, FlushedKeys};
 pub use digest::{DigestRequest, KeyDigest, ScanOrderRange};
 pub use entry::{AccessClock, Entry, EntryMeta, EntryRef};
 pub use export::{ExportFormat, ExportProgress, ExportStep};

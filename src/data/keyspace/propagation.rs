@@ -74,6 +74,17 @@ impl PropagationBuffer {
         self.commands.push(CommandMeta { version, db, end });
     }
 
+    pub(super) fn command_count(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// Drops all but the first `count` commands.
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.commands.truncate(count);
+        self.bytes
+            .truncate(self.commands.last().map_or(0, |last| last.end));
+    }
+
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.commands.clear();

@@ -2,25 +2,28 @@
 //!
 //! Every change sets the key's version (the log position of the write), saves its old value for a running checkpoint,
 //! updates the expiry index and the memory accounting, and records an event in the change sink, a buffer for listeners
-//! such as keyspace notifications. This module does that for all commands, together with `Database::prepare_write`,
+//! such as keyspace notifications. In a script, it also saves what it overwrites. This module does that for all commands, together with `Database::prepare_write`,
 //! `insert` and `unlink`.
 
 use std::ops::{Deref, DerefMut, Range};
 
+use crate::base::hint::unlikely;
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
 use crate::base::tombstones::expired_version;
+use crate::data::value::undo::Edit;
 use crate::data::value::{NonStringValue, Text, Value, ValueVariant};
 
 use super::access::AccessTracker;
 use super::change_sink::{ChangeSink, Event};
-use super::database::{Database, is_volatile_hash};
+use super::database::{Database, FlushedKeys, is_volatile_hash};
 use super::db_snapshot::DbSnapshot;
 use super::dirty_keys::DirtyKeys;
-use super::entry::{Entry, size_delta};
+use super::entry::{Entry, EntryMeta, size_delta};
 use super::export::ExportState;
 use super::size_hints::record_entry_size;
 use super::table::{EntryPosition, Hash64, OccupiedSlot};
+use super::undo_log::{RecordedValue, UndoLog};
 
 /// Changes keys of one database, on behalf of one command.
 pub struct WriteHandle<'g> {
@@ -50,6 +53,8 @@ pub struct EntryMut<'g> {
     volatile_hashes: &'g mut usize,
     sink: &'g mut ChangeSink,
     db: u8,
+    /// Whether the undo log needs the edits of the value.
+    is_recorded: bool,
 }
 
 /// A mutably borrowed non-string value. Updates the memory accounting on drop.
@@ -61,6 +66,7 @@ pub struct ValueMut<'g, K: ValueVariant> {
     largest_entry_bytes: &'g mut usize,
     had_expiring_fields: bool,
     volatile_hashes: &'g mut usize,
+    _recording: Option<RecordedValue<'g>>,
 }
 
 /// A mutably borrowed string. Like [`ValueMut`], it updates the memory accounting on drop.
@@ -70,6 +76,8 @@ pub struct StringMut<'g> {
     bytes_before: usize,
     heap_bytes: &'g mut usize,
     largest_entry_bytes: &'g mut usize,
+    /// The log that needs the edits of the string, if any, and the string's database.
+    undo: Option<(&'g mut UndoLog, u8)>,
 }
 
 impl<'g> WriteHandle<'g> {
@@ -133,6 +141,7 @@ impl<'g> WriteHandle<'g> {
             volatile_hashes: &mut database.volatile_hashes,
             sink: self.sink,
             db: self.db,
+            is_recorded: false,
         })
     }
 
@@ -181,6 +190,9 @@ impl<'g> WriteHandle<'g> {
     /// Sets `key` to `value`, replacing any old value. An `expires_at_ms` of 0 means no expiry. O(1).
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
         let hash = self.database.table.hash(key);
+        if unlikely(self.sink.undo.is_open()) && !self.save_before_set(hash, key) {
+            return self.replace_entry(hash, key, value, expires_at_ms);
+        }
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
             let meta = self
@@ -217,6 +229,10 @@ impl<'g> WriteHandle<'g> {
     #[inline]
     pub fn set_string(&mut self, key: &[u8], bytes: &[u8]) {
         let hash = self.database.table.hash(key);
+        if unlikely(self.sink.undo.is_open()) && !self.save_before_set(hash, key) {
+            let value = Value::String(Text::from_bytes_detect_int(bytes));
+            return self.replace_entry(hash, key, value, 0);
+        }
         let has_volatile_hashes = self.database.volatile_hashes != 0;
         let (version, now_ms) = (self.version, self.now_ms);
         let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
@@ -240,6 +256,47 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
+    /// Saves a key that is about to be set, unless the undo log must get its entry. Returns whether it is saved.
+    #[inline(never)]
+    fn save_before_set(&mut self, hash: Hash64, key: &[u8]) -> bool {
+        let undo = &mut self.sink.undo;
+        match self.database.table.get(hash, key) {
+            None => {
+                undo.before_insert(self.db, key);
+                true
+            }
+            Some(entry) if entry.heap_bytes() == 0 && entry.string().is_some() => {
+                !undo.before_change(self.db, entry)
+            }
+            Some(_) => !undo.needs_entry(self.db, key),
+        }
+    }
+
+    /// Sets an existing key, and gives its old entry to the undo log.
+    #[inline(never)]
+    fn replace_entry(&mut self, hash: Hash64, key: &[u8], value: Value, expires_at_ms: u64) {
+        let old = self.database.unlink(key).expect("the key exists");
+        let has_new_type = old.view().value().type_name() != value.type_name();
+        let was_expired = old.view().is_expired(self.now_ms);
+        self.sink
+            .record_overwrite(self.db, key, was_expired, has_new_type);
+        if expires_at_ms != 0 {
+            self.sink.record(Event::ExpirySet, self.db, key);
+        }
+        let accesses = &mut self.database.access_tracker;
+        let clock = old
+            .view()
+            .clock()
+            .or_else(|| accesses.assumed_clock(self.now_ms));
+        let meta = EntryMeta {
+            version: self.version,
+            expires_at_ms,
+            clock: accesses.clock_after_access(clock, self.now_ms),
+        };
+        self.database.insert(hash, Entry::new(key, value, meta));
+        self.sink.undo.keep_replaced(self.db, old);
+    }
+
     fn insert_new_entry(&mut self, hash: Hash64, entry: Entry) {
         let created = entry.view();
         self.sink.record(Event::Created, self.db, created.key());
@@ -259,6 +316,9 @@ impl<'g> WriteHandle<'g> {
         let before_ms = entry.expires_at_ms();
         if expires_at_ms == 0 && before_ms == 0 && !self.uses_legacy_versions {
             return true;
+        }
+        if unlikely(self.sink.undo.is_open()) {
+            self.sink.undo.before_change(self.db, entry);
         }
         let prepared = self
             .database
@@ -289,15 +349,45 @@ impl<'g> WriteHandle<'g> {
         self.database.schedule_field_expiry(key, only_if_earlier);
     }
 
-    /// Removes a key and returns its entry. An expired key is removed too, but gives `None` and does not count as a
-    /// modification, since readers already saw it as absent. O(1).
-    pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    /// Removes a key, and returns whether it existed. An expired key is removed too, but gives false and does not count
+    /// as a modification, since readers already saw it as absent. O(1).
+    pub fn remove(&mut self, key: &[u8]) -> bool {
         self.remove_with_event(key, Event::Removed)
     }
 
+    /// Like [`WriteHandle::remove`], and returns the entry. In a script, its value must then be set at another key, and
+    /// the undo log be told of that.
+    pub fn take(&mut self, key: &[u8]) -> Option<Entry> {
+        let Some(entry) = self.database.peek(key, self.now_ms) else {
+            self.remove(key);
+            return None;
+        };
+        if self.sink.undo.is_open() {
+            self.sink.undo.before_change(self.db, entry);
+        }
+        self.unlink(key, Event::Removed)
+    }
+
     /// Like [`WriteHandle::remove`], but records `event`.
-    fn remove_with_event(&mut self, key: &[u8], event: Event) -> Option<Entry> {
+    fn remove_with_event(&mut self, key: &[u8], event: Event) -> bool {
+        let Some(entry) = self.unlink(key, event) else {
+            return false;
+        };
+        let is_live = !entry.view().is_expired(self.now_ms);
+        if unlikely(self.sink.undo.is_open()) {
+            self.sink.undo.keep_deleted(self.db, key, entry);
+        }
+        is_live
+    }
+
+    /// Takes a key out of the table, even if it has expired, and records its deletion.
+    fn unlink(&mut self, key: &[u8], event: Event) -> Option<Entry> {
         let entry = self.database.unlink(key)?;
+        if unlikely(self.sink.undo.is_open()) {
+            self.sink
+                .undo
+                .before_deletion(self.db, slot_of(key), self.database);
+        }
         self.database.record_removal(key);
         let tombstones = &mut self.database.tombstones;
         if entry.view().is_expired(self.now_ms) {
@@ -306,7 +396,7 @@ impl<'g> WriteHandle<'g> {
                 false => tombstones.merge(slot_of(key), expired_version(entry.view().version())),
             }
             self.sink.record(Event::Expired, self.db, key);
-            return None;
+            return Some(entry);
         }
         tombstones.record(slot_of(key), self.version);
         self.sink.record(event, self.db, key);
@@ -330,19 +420,19 @@ impl<'g> WriteHandle<'g> {
         let table = &self.database.table;
         let entry = table.get(table.hash(key), key);
         let is_same = entry.is_some_and(|entry| entry.version() == version);
-        is_same && self.remove_with_event(key, Event::Evicted).is_some()
+        is_same && self.remove_with_event(key, Event::Evicted)
     }
 
     /// Removes every key. O(1): a large table is freed on a background thread, once no checkpoint reads it.
-    pub fn clear(&mut self) {
-        self.database.clear(self.version);
+    pub fn clear(&mut self) -> FlushedKeys {
         self.sink.record_database_event(Event::Flushed, self.db);
+        self.database.clear(self.version)
     }
 
     /// Like [`WriteHandle::clear`], but an absent key keeps its version unless its slot is in `slots` and has keys.
-    pub fn clear_by_slot(&mut self, slots: &SlotSet) {
-        self.database.clear_by_slot(slots, self.version);
+    pub fn clear_by_slot(&mut self, slots: &SlotSet) -> FlushedKeys {
         self.sink.record_database_event(Event::Flushed, self.db);
+        self.database.clear_by_slot(slots, self.version)
     }
 }
 
@@ -387,6 +477,13 @@ impl<'g> EntryMut<'g> {
 
     #[inline]
     fn prepare_write(&mut self) {
+        if unlikely(self.sink.undo.is_open()) {
+            let (undo, entry) = (&mut self.sink.undo, self.entry.view());
+            self.is_recorded = undo.before_change(self.db, entry);
+            if self.is_recorded {
+                undo.select(self.db, entry.key());
+            }
+        }
         if let Some(snapshot) = &mut self.snapshot {
             let hash = self.hash;
             self.entry
@@ -406,6 +503,9 @@ impl<'g, K: NonStringValue> ValueMut<'g, K> {
     fn new(entry: EntryMut<'g>) -> Option<Self> {
         let value = entry.entry.into_structure::<K>()?;
         Some(ValueMut {
+            _recording: entry
+                .is_recorded
+                .then(|| entry.sink.undo.record::<K>(value)),
             bytes_before: value.heap_bytes(),
             had_expiring_fields: value.has_volatile_fields(),
             value,
@@ -421,6 +521,9 @@ impl<'g> StringMut<'g> {
     #[inline]
     fn new(entry: EntryMut<'g>) -> Self {
         StringMut {
+            undo: entry
+                .is_recorded
+                .then_some((&mut entry.sink.undo, entry.db)),
             bytes_before: entry.entry.view().allocated_bytes(),
             entry: entry.entry,
             heap_bytes: entry.heap_bytes,
@@ -429,9 +532,18 @@ impl<'g> StringMut<'g> {
         }
     }
 
+    /// Call this before a change that no edit describes.
+    #[inline]
+    fn stop_recording(&mut self) {
+        if let Some((undo, db)) = self.undo.take() {
+            undo.stop_recording(db, self.entry.view());
+        }
+    }
+
     /// Replaces the string, keeping the expiry.
     #[inline]
     pub fn assign(&mut self, text: Text) {
+        self.stop_recording();
         let expires_at_ms = self.entry.view().expires_at_ms();
         let value = Value::String(text);
         self.entry.modify(|entry| entry.set(value, expires_at_ms));
@@ -441,13 +553,20 @@ impl<'g> StringMut<'g> {
     /// then on.
     #[inline]
     pub fn make_mut(&mut self) -> &mut Vec<u8> {
+        self.stop_recording();
         self.entry.text_mut().make_mut()
     }
 
     /// Like [`StringMut::make_mut`], for a string that may be large; see [`Text::update`].
     #[inline]
     pub fn update(&mut self, range: Range<usize>, change: impl FnOnce(&mut [u8])) {
-        self.entry.text_mut().update(range, change);
+        let text = self.entry.text_mut();
+        if let Some((undo, _)) = &mut self.undo
+            && let Some(old) = text.as_bytes().get(range.start..range.end.min(text.len()))
+        {
+            undo.push_edit(Edit::Bytes(range.start, Text::from_bytes(old)));
+        }
+        text.update(range, change);
     }
 
     #[inline]

@@ -41,7 +41,7 @@ impl Database {
     }
 
     pub fn remove(&mut self, key: &[u8], now_ms: u64, version: u64) -> Option<Entry> {
-        self.with_write_handle(now_ms, version, |mut handle| handle.remove(key))
+        self.with_write_handle(now_ms, version, |mut handle| handle.take(key))
     }
 
     pub fn remove_expired(&mut self, key: &[u8], now_ms: u64, version: u64) -> bool {

@@ -6,7 +6,7 @@
 //! | request field | meaning |
 //! |---|---|
 //! | kind (u8) | 0: channels, 1: patterns, 2: shard channels |
-//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Glob`, 2 `ChannelList`, 3 `ForScript` |
+//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Glob`, 2 `ChannelList`, 3 `ForScript`, 4 `WithListing` |
 //! | names | the filter's glob pattern or channel names, each as a length (u32) followed by its bytes |
 //!
 //! The response has, for each name: the subscriber count (u64), the name's length (u32), and the name.
@@ -39,6 +39,8 @@ pub enum NameFilter {
     /// The listed channels, to which a script may publish. All kinds of subscription are counted, and the keys of the
     /// response are built by [`SubscriberCountKind::key`](crate::command::subscriber_counts::SubscriberCountKind::key).
     ForScript(Vec<Vec<u8>>),
+    /// Like `ForScript`, and all subscriptions if they are few. From cluster version 5.
+    WithListing(Vec<Vec<u8>>),
 }
 
 /// The number of subscribers of each channel or pattern.
@@ -93,8 +95,14 @@ impl CountsQuery {
                 out.put_u8(1);
                 put_length_prefixed(out, pattern);
             }
-            NameFilter::ChannelList(names) | NameFilter::ForScript(names) => {
-                out.put_u8(2 + u8::from(matches!(self.filter, NameFilter::ForScript(_))));
+            NameFilter::ChannelList(names)
+            | NameFilter::ForScript(names)
+            | NameFilter::WithListing(names) => {
+                out.put_u8(match self.filter {
+                    NameFilter::ChannelList(_) => 2,
+                    NameFilter::ForScript(_) => 3,
+                    _ => 4,
+                });
                 names.iter().for_each(|name| put_length_prefixed(out, name));
             }
         }
@@ -111,14 +119,15 @@ impl CountsQuery {
         let filter = match bytes.read_u8()? {
             0 => NameFilter::All,
             1 => NameFilter::Glob(take_length_prefixed(&mut bytes)?),
-            code @ (2 | 3) => {
+            code @ 2..=4 => {
                 let mut names = Vec::new();
                 while !bytes.is_empty() {
                     names.push(take_length_prefixed(&mut bytes)?);
                 }
                 match code {
                     2 => NameFilter::ChannelList(names),
-                    _ => NameFilter::ForScript(names),
+                    3 => NameFilter::ForScript(names),
+                    _ => NameFilter::WithListing(names),
                 }
             }
             _ => return None,
@@ -134,8 +143,12 @@ impl ChannelCounts {
         self.0.insert(name.to_vec(), count);
     }
 
+    pub fn remove(&mut self, name: &[u8]) {
+        self.0.remove(name);
+    }
+
     /// The names with their counts.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], u64)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], u64)> + Clone {
         self.0.iter().map(|(name, count)| (&name[..], *count))
     }
 
@@ -158,7 +171,9 @@ impl ChannelCounts {
         match &query.filter {
             _ if query.kind == SubscriptionKind::Pattern => Reply::count(self.0.len()),
             NameFilter::All | NameFilter::Glob(_) => Reply::bulks(self.0.keys().cloned()),
-            NameFilter::ChannelList(names) | NameFilter::ForScript(names) => {
+            NameFilter::ChannelList(names)
+            | NameFilter::ForScript(names)
+            | NameFilter::WithListing(names) => {
                 let pairs = names.iter().flat_map(|name| {
                     let count = self.0.get(name).copied().unwrap_or(0);
                     [Reply::bulk_owned(name.clone()), Reply::Int(count as i64)]
@@ -207,6 +222,10 @@ mod tests {
             (
                 SubscriptionKind::Channel,
                 NameFilter::ForScript(names.clone()),
+            ),
+            (
+                SubscriptionKind::Channel,
+                NameFilter::WithListing(names.clone()),
             ),
         ] {
             let query = CountsQuery { kind, filter };

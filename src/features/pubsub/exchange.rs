@@ -155,7 +155,7 @@ impl PubSub {
 
     /// Whether connections may publish, because the bytes in flight are below the limit.
     #[inline]
-    pub(super) fn has_publish_capacity(&self) -> bool {
+    pub fn has_publish_capacity(&self) -> bool {
         self.has_local_capacity()
             && self.core_in_flight_bytes.max(self.peer_in_flight_bytes) < self.publish_bytes_max
     }
@@ -254,7 +254,7 @@ impl PubSub {
         });
     }
 
-    /// Executes a `PUBLISH` or `SPUBLISH` that a script calls, or that comes from the Redis primary of `REPLICAOF`.
+    /// Executes a `PUBLISH` or `SPUBLISH` in a script or a logged transaction, or from the Redis primary of `REPLICAOF`.
     pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
         let add = |published: &mut PublishBatch| published.add(0, spec, args);
         self.fan_out_or_drop((spec.id == SPUBLISH_ID, args.get(1), args.get(2)), add);

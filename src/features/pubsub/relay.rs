@@ -333,7 +333,10 @@ impl Relay {
         let mut request = vec![PeerCall::ChannelCounts as u8];
         query.encode(&mut request);
         let request = Bytes::from(request);
-        let is_for_script = matches!(query.filter, NameFilter::ForScript(_));
+        let is_for_script = matches!(
+            query.filter,
+            NameFilter::ForScript(_) | NameFilter::WithListing(_)
+        );
         let timeout = Duration::from_millis(match is_for_script {
             true => SUBSCRIBER_COUNT_TIMEOUT_MS,
             false => PUBLISH_TIMEOUT_MS,

@@ -1,4 +1,4 @@
-//! Counts subscribers before a script that may publish is proposed to Raft. See [`subscriber_counts`] for how the
+//! Counts subscribers before a script or transaction that may publish is proposed to Raft. See [`subscriber_counts`] for how the
 //! counts are used.
 //!
 //! The request stays in its connection's input buffer until the other cores and nodes have answered, so the counts
@@ -7,6 +7,7 @@
 use crate::catalog::{Catalog, Feature};
 use crate::client::{Client, PendingSubscriberCounts};
 use crate::command::session::Transaction;
+use crate::command::subscriber_counts::NeededCounts;
 use crate::command::{Group, Spec, by_id, decode_queued_command, mutation, subscriber_counts};
 use crate::net::resp::Args;
 
@@ -18,8 +19,8 @@ use super::subscriptions::SubscriptionKind;
 #[derive(Clone, Copy)]
 pub enum Scripts<'s> {
     Single(&'s Spec, Args<'s>),
-    /// The script calls queued in a transaction. Those in eventually consistent databases are skipped, because commands
-    /// there never wait for other nodes.
+    /// The script calls queued in a transaction, and its logged messages. Those in eventually consistent databases are
+    /// skipped, because commands there never wait for other nodes.
     InTransaction(&'s Transaction),
 }
 
@@ -32,7 +33,11 @@ impl Scripts<'_> {
         let mut spans = Vec::new();
         for queued in &transaction.queued_commands {
             let spec = mutation::parse_header(queued).and_then(|head| by_id(head.id));
-            if spec.is_some_and(|spec| spec.group == Group::Scripting)
+            let may_publish = |spec: &Spec| {
+                spec.group == Group::Scripting
+                    || transaction.logs_messages && spec.is_publish_command()
+            };
+            if spec.is_some_and(may_publish)
                 && let Some((spec, db, args)) = decode_queued_command(queued, &mut spans)
                 && !catalog.is_eventually_consistent(db.into())
             {
@@ -61,22 +66,31 @@ impl PubSub {
         if !catalog.supports(Feature::ScriptExtensions) {
             return true;
         }
-        let mut is_needed = false;
+        let mut needed = NeededCounts::None;
         scripts.for_each(catalog, |spec, args| {
-            is_needed |= self.publish_detector.needs_counts(catalog, spec, args);
+            needed = needed.max(match spec.is_publish_command() {
+                true => NeededCounts::Named,
+                false => self.publish_detector.needed_counts(catalog, spec, args),
+            });
         });
-        if !is_needed {
+        if needed == NeededCounts::None {
             return true;
         }
-        let mut channels = Vec::new();
-        scripts.for_each(catalog, |_, args| {
-            channels.extend(subscriber_counts::candidate_channels(args).map(<[u8]>::to_vec))
+        let mut channels = client.script.channels_to_recount.clone();
+        scripts.for_each(catalog, |spec, args| match spec.is_publish_command() {
+            true => channels.push(args.get(1).to_vec()),
+            false => {
+                channels.extend(subscriber_counts::candidate_channels(args).map(<[u8]>::to_vec))
+            }
         });
         channels.sort_unstable();
         channels.dedup();
         let query = CountsQuery {
             kind: SubscriptionKind::Channel,
-            filter: NameFilter::ForScript(channels),
+            filter: match needed {
+                NeededCounts::All => NameFilter::WithListing(channels),
+                _ => NameFilter::ForScript(channels),
+            },
         };
         let cores: Vec<usize> = self.subscriptions.filter().subscribed_cores().collect();
         let is_local = !has_peers && cores.iter().all(|core| *core == self.core);
@@ -85,12 +99,23 @@ impl PubSub {
                 0,
                 Some(subscriber_counts::encode(
                     self.channel_counts(&query).iter(),
+                    &client.script.channels_to_recount,
                 )),
             ),
             false => (send_query(query, cores), None),
         };
         client.subscriber_counts = Some(PendingSubscriberCounts { query_id, counts }.into());
         is_local
+    }
+
+    /// Whether a script uses the count of a channel that it computes.
+    pub fn uses_computed_channel(
+        &mut self,
+        catalog: &Catalog,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> bool {
+        self.publish_detector.needed_counts(catalog, spec, args) == NeededCounts::All
     }
 
     /// Whether any core of this node has a subscriber.
@@ -114,7 +139,8 @@ impl ChannelCounts {
             .as_mut()
             .filter(|pending| pending.query_id == query_id)
         {
-            pending.counts = Some(subscriber_counts::encode(self.iter()));
+            let recounted = &client.script.channels_to_recount;
+            pending.counts = Some(subscriber_counts::encode(self.iter(), recounted));
         }
     }
 }

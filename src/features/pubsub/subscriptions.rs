@@ -9,7 +9,7 @@ use indexmap::IndexSet;
 use crate::base::glob::{self, PatternError};
 use crate::base::shrink::ShrinkIfSparse;
 use crate::base::slot::slot_of;
-use crate::command::subscriber_counts::SubscriberCountKind;
+use crate::command::subscriber_counts::{SubscriberCountKind, fits_in_listing};
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter, SubscriptionStats};
 use super::gap::Gap;
@@ -303,6 +303,29 @@ impl Subscriptions {
         counts
     }
 
+    /// Like [`Subscriptions::counts_for_script`], and lists the subscriptions of each kind that has few.
+    fn counts_with_listing(&self, channels: &[Vec<u8>]) -> ChannelCounts {
+        fn list<'s, N: Iterator<Item = (&'s Arc<[u8]>, &'s SubscriberIds)>>(
+            counts: &mut ChannelCounts,
+            kind: SubscriberCountKind,
+            names: impl Fn() -> N,
+        ) {
+            if !fits_in_listing(names().map(|(name, _)| &**name)) {
+                return counts.set(&SubscriberCountKind::ListingIncomplete.key(b""), 1);
+            }
+            counts.remove(&kind.uncounted_kind().key(b""));
+            for (name, ids) in names().filter(|(_, ids)| !ids.is_empty()) {
+                counts.set(&kind.listed_kind().key(name), ids.len() as u64);
+            }
+        }
+        use SubscriberCountKind::{Channel, Pattern, ShardChannel};
+        let mut counts = self.counts_for_script(channels);
+        list(&mut counts, Channel, || self.channels.iter());
+        list(&mut counts, Pattern, || self.patterns.iter());
+        list(&mut counts, ShardChannel, || self.shard_channels.iter());
+        counts
+    }
+
     pub fn stats(&self) -> SubscriptionStats {
         let mut stats = SubscriptionStats {
             clients: self.names_by_client.len(),
@@ -332,6 +355,7 @@ impl Subscriptions {
         };
         match &query.filter {
             NameFilter::ForScript(channels) => return self.counts_for_script(channels),
+            NameFilter::WithListing(channels) => return self.counts_with_listing(channels),
             NameFilter::All => exact.iter().for_each(|(name, ids)| add(name, ids)),
             NameFilter::Glob(pattern) => {
                 let Ok(pattern) = glob::Pattern::new(pattern, false) else {

@@ -9,6 +9,7 @@ use crate::base::limits::SCRIPT_PROVISIONAL_BYTES_MAX;
 use crate::catalog::Feature;
 use crate::client::{Client, Clients, Flow, ProvisionalScript, Request, fail_now, reply_now};
 use crate::command::session::ReplyMode;
+use crate::command::subscriber_counts::may_need_recount;
 use crate::command::{Spec, runs_script, script_fingerprint};
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Error, Failure, OwnedArgs, Reply};
@@ -70,7 +71,7 @@ pub(super) fn kill_on_peers(
 }
 
 impl Engine {
-    /// Routes a script, as a provisional one unless that would slow its client down.
+    /// Routes a script, as a provisional one unless that would slow its client down and no count depends on it.
     pub(super) fn route_script(
         &mut self,
         client: &mut Client,
@@ -78,10 +79,24 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
+        let mut is_worth_waiting = !client.script.is_pipelining(self.now_ms);
+        if !is_worth_waiting
+            && self
+                .outbox
+                .pubsub
+                .uses_computed_channel(&self.catalog, spec, args)
+        {
+            if !self.count_subscribers(client, id, Scripts::Single(spec, args)) {
+                return Flow::Retry;
+            }
+            let counts = client.subscriber_counts.as_ref();
+            let counts = counts.and_then(|pending| pending.counts.as_deref());
+            is_worth_waiting = counts.is_some_and(may_need_recount);
+        }
         let is_provisional = self.catalog.supports(Feature::ProvisionalScripts)
             && client.session.reply_mode == ReplyMode::On
             && client.session.transaction.is_none()
-            && !client.script.is_pipelining(self.now_ms)
+            && is_worth_waiting
             && args.wire_len() <= SCRIPT_PROVISIONAL_BYTES_MAX;
         let seq = client.next_reply_seq();
         client.script.is_encoding = is_provisional;
@@ -100,7 +115,7 @@ impl Engine {
         flow
     }
 
-    /// Sends the provisional scripts again that have stopped at their first write. Returns whether it sent any.
+    /// Sends the provisional scripts again that have stopped at their first write, or lacked a subscriber count. Returns whether it sent any.
     #[inline]
     pub(in crate::node) fn rerun_scripts(&mut self, clients: &mut impl Clients) -> bool {
         if !unlikely(!self.outbox.scripts.reruns.borrow().is_empty()) {
@@ -122,6 +137,7 @@ impl Engine {
                 self.outbox.scripts.reruns.borrow_mut().push(id);
             } else {
                 client.subscriber_counts = None;
+                client.script.channels_to_recount = Vec::new();
                 has_sent = true;
             }
         }

@@ -59,10 +59,9 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
         eval(numsub, &["0", "news", "none"]),
         "[[news :6 none :0] [news :1]]"
     );
-    // If the script computes the channel or command name, the exact count is unknown. It is reported as 1 if any
-    // subscriber may exist.
-    assert_eq!(eval(computed, &["1", "new"]), ":1");
-    assert_eq!(eval(computed, &["1", "other"]), ":1");
+    assert_eq!(eval(computed, &["1", "new"]), ":7");
+    assert_eq!(eval(computed, &["1", "other"]), ":0");
+    // If the script computes the command's name, nothing is counted for it.
     assert_eq!(
         eval(
             "return redis.call('pub' .. 'lish', KEYS[1], 'm')",
@@ -122,6 +121,29 @@ fn a_script_counts_the_subscribers_of_all_nodes() {
     cluster.bootstrap(3);
     let follower = cluster.follower();
     check_subscriber_counts(|index| cluster.connect((follower + index) % 3));
+    cluster.expect_equal_digests();
+}
+
+/// The subscriptions are too many for a log entry, so a script's first run finds out what to count.
+#[test]
+fn a_script_counts_a_computed_channel_among_thousands() {
+    const SEND: &str =
+        "local n = redis.call('publish', 'user:' .. ARGV[1], redis.call('incr', 'sent'))
+        if n == 0 then redis.call('rpush', 'inbox', ARGV[1]) end return n";
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 4, 2]);
+    cluster.bootstrap(3);
+    let mut subscriber = cluster.connect(cluster.leader());
+    let channels = Vec::from_iter((0..3000).map(|user| format!("SUBSCRIBE user:{user}")));
+    subscriber.pipeline(&channels).unwrap();
+    let _second = subscribe(cluster.connect(1), "PSUBSCRIBE user:7*");
+    let mut client = cluster.connect(cluster.follower());
+    let sha = client.call(&["SCRIPT", "LOAD", SEND]).unwrap().text();
+    let users = ["ada", "7", "8", "bob", "7x"];
+    let replies = client.pipeline(&users.map(|user| format!("EVALSHA {sha} 0 {user}")));
+    assert_eq!(replies.unwrap(), [0, 2, 1, 0, 1].map(integer));
+    assert_eq!(format_reply(&client.run("LRANGE inbox 0 -1")), "[ada bob]");
+    assert_eq!([(); 2].map(|()| next_payload(&mut subscriber)), ["2", "3"]);
+    expect_no_more_messages(&mut subscriber);
     cluster.expect_equal_digests();
 }
 

@@ -163,7 +163,7 @@ fn a_script_that_has_written_ends_only_at_the_work_limit_and_is_then_refused() {
     let server = Server::start(&["--busy-reply-threshold", "20"]);
     let (mut runner, mut other) = (connect(&server), connect(&server));
     let script = "redis.call('incr', KEYS[1]) while true do end";
-    let (mut work, mut runs, mut was_unkillable) = (1_000_000_000_u64, 0, false);
+    let (mut work, mut was_unkillable) = (1_000_000_000_u64, false);
     // Only a script that has run for a second is refused, and the work that takes depends on the machine.
     eventually("the script is refused", || {
         assert_eq!(
@@ -187,11 +187,10 @@ fn a_script_that_has_written_ends_only_at_the_work_limit_and_is_then_refused() {
             if error.contains("is refused") {
                 return was_unkillable;
             }
-            runs += 1;
         }
         false
     });
-    assert_eq!(other.run("GET n"), bulk(runs.to_string()));
+    assert_eq!(other.run("GET n"), Value::Nil);
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn connect(server: &Server) -> Connection {
 
 #[track_caller]
 fn expect_stopped_by_limit(reply: &Value, setting: &str) {
-    let is_named = |text: &str| text.contains(setting) && text.contains("earlier writes stay");
+    let is_named = |text: &str| text.contains(setting) && text.contains("has had no effect");
     assert!(
         matches!(reply, Value::Error(text) if is_named(text)),
         "{reply:?}"
@@ -30,13 +30,13 @@ fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_poin
     let mut client = connect(&server);
     let count = "while true do redis.call('incr', 'count') end";
     expect_stopped_by_limit(&eval(&mut client, count), "script-max-work (30000000)");
-    let first = client.run("GET count").text().parse::<u64>().unwrap();
-    assert!(first > 0 && client.run("SCRIPT KILL").is_error("NOTBUSY"));
+    assert!(client.run("SCRIPT KILL").is_error("NOTBUSY"));
+    // This script fits the first limit, but not the second.
+    let count = "redis.call('incr', 'count') while os.clock() < 0.02 do end";
+    assert_eq!(eval(&mut client, count), Value::Nil);
     let lower = "CONFIG SET script-max-work 10000000 script-max-memory 2mb";
     assert_eq!(client.run(lower), ok());
     expect_stopped_by_limit(&eval(&mut client, count), "script-max-work (10000000)");
-    let second = client.run("GET count").text().parse::<u64>().unwrap() - first;
-    assert_eq!(first.div_ceil(second + 1), 3);
     let grow =
         "local t = {} while true do t[redis.call('incr', 'grown')] = ('x'):rep(9000) .. #t end";
     expect_stopped_by_limit(&eval(&mut client, grow), "script-max-memory (2097152)");
@@ -62,6 +62,7 @@ fn script_limits_are_configurable_and_log_replay_stops_a_script_at_the_same_poin
             .contains("slow script: still running after 1 ms")
     });
     let before = client.run("MGET count grown");
+    assert_eq!(before.elements(), [bulk("1"), Value::Nil]);
     server.kill();
     server.launch_with_cores(1);
     assert_eq!(connect(&server).run("MGET count grown"), before);
@@ -163,14 +164,17 @@ fn an_endless_script_causes_no_election_and_no_error() {
             scope.spawn(move || {
                 // Writes and reads continue from before the script until after it.
                 let mut writes = 0;
-                while client.run("GET runs") == Value::Nil {
+                while client.run("GET done") == Value::Nil {
                     writes += 1;
                     assert_eq!(client.run(&format!("INCR writes:{node}")), integer(writes));
                 }
-                assert_eq!(client.run("GET runs"), bulk("1"));
             })
         });
         expect_stopped_by_limit(&eval(&mut client, ENDLESS_SCRIPT), "script-max-work");
+        assert_eq!(
+            client.pipeline(&["GET runs", "SET done 1"]).unwrap(),
+            [Value::Nil, ok()]
+        );
         clients.into_iter().for_each(|one| one.join().unwrap());
     });
     // A read-only script runs only on the node that receives it.

@@ -205,6 +205,29 @@ fn the_script_data_limit_ignores_freed_data_and_is_lifted_by_an_explicit_memory_
     succeeds(&mut client, "for i = 1, 150 do redis.call('set', i, v) end");
 }
 
+/// The old values stay in memory until the script has ended.
+#[test]
+fn the_script_data_limit_counts_replaced_values_and_held_messages() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_node, mut client) = start_memory_limited_node(directory.path());
+    let mut eval = |script: &str| {
+        client
+            .call(&["EVAL", &with_1mb_value(script), "0"])
+            .unwrap()
+    };
+    for range in ["1, 70", "71, 140"] {
+        let fill = format!("for i = {range} do redis.call('set', i, v) end");
+        assert_eq!(eval(&fill), Value::Nil);
+    }
+    for step in [
+        "redis.call('set', i, v)",
+        "redis.call('publish', 'news', v)",
+    ] {
+        let reply = eval(&format!("for i = 1, 140 do {step} end"));
+        assert!(reply.is_error("OOM"), "{step}: {reply:?}");
+    }
+}
+
 #[test]
 fn a_script_that_overwrites_gigabytes_forces_a_redis_replica_to_resync() {
     let (directory, redis_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -239,6 +262,11 @@ fn replicas_with_different_shard_counts_stop_a_script_at_the_same_write() {
     assert_eq!(client.run("FLUSHALL"), ok());
     let reply = client.call(&["EVAL", &with_1mb_value(DATA_HEAVY_SCRIPTS[0]), "0"]);
     assert!(reply.unwrap().is_error("OOM"));
+    assert_eq!(client.run("DBSIZE"), Value::Int(0));
+    let until_refused =
+        "for i = 1, 3000 do if redis.pcall('set', 'k' .. i, v).err then break end end";
+    let reply = client.call(&["EVAL", &with_1mb_value(until_refused), "0"]);
+    assert_eq!(reply.unwrap(), Value::Nil);
     // The arguments of the running `redis.call` count twice towards the 128 MiB limit on dataset growth, so the 134th
     // value of 1 MB is rejected.
     assert_eq!(client.run("DBSIZE"), Value::Int(133));

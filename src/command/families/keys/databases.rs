@@ -42,10 +42,10 @@ fn clear_database(context: &mut Context<'_>, db: usize) {
     if context.supports(Feature::FlushBySlot) && !is_moving {
         // Each replica drops the keys of other groups at its own pace, so those must leave no trace.
         let owned = catalog.owned_slots().clone();
-        context.write_handle_of(db).clear_by_slot(&owned);
+        context.flush_database(db, |handle| handle.clear_by_slot(&owned));
     } else {
         // Also if it is empty on this shard: the versions that WATCH compares must not depend on the shard count.
-        context.write_handle_of(db).clear();
+        context.flush_database(db, |handle| handle.clear());
     }
     let pops = context.dataset.unconfirmed_pops();
     pops.remove(|pop| usize::from(pop.info.db) == db);

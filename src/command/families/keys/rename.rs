@@ -38,7 +38,7 @@ pub(super) fn rename<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         return Err(Error::NO_SUCH_KEY);
     }
     if from != to {
-        move_value(context, from, to);
+        context.move_value(from, (context.db, to));
     }
     Ok(Reply::Ok)
 }
@@ -50,17 +50,9 @@ pub(super) fn renamenx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     }
     let is_free = context.peek_entry(to).is_none();
     if is_free {
-        move_value(context, from, to);
+        context.move_value(from, (context.db, to));
     }
     Ok(Reply::int_from_bool(is_free))
-}
-
-/// Moves the value and expiry of `from` to `to`.
-fn move_value(context: &mut Context<'_>, from: &[u8], to: &[u8]) {
-    if let Some(entry) = context.write_handle().remove(from) {
-        let (value, expires_at_ms) = entry.into_value();
-        context.set(to, value, expires_at_ms);
-    }
 }
 
 pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -108,10 +100,6 @@ pub(super) fn move_<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if context.peek_entry(key).is_none() || existing.is_some() {
         return Ok(Reply::Int(0));
     }
-    if let Some(entry) = context.write_handle().remove(key) {
-        let (value, expires_at_ms) = entry.into_value();
-        let mut handle = context.write_handle_of(destination);
-        handle.set(key, value, expires_at_ms);
-    }
+    context.move_value(key, (destination, key));
     Ok(Reply::Int(1))
 }

@@ -119,7 +119,7 @@ fn a_half_copied_key_that_is_renamed_arrives_only_under_its_new_name() {
     moving.step(ExportStep::Scan);
     moving.step(ExportStep::Scan);
     moving.write(|mut handle| {
-        let (value, _) = handle.remove(b"large").unwrap().into_value();
+        let (value, _) = handle.take(b"large").unwrap().into_value();
         handle.set(b"renamed", value, 0);
     });
     moving.complete();

@@ -60,6 +60,25 @@ impl EventStream {
 }
 
 #[test]
+fn the_change_feed_has_the_changes_of_a_script_unless_it_was_undone() {
+    let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);
+    let mut events = EventStream::open(&client, "/v1/changes");
+    let eval = |script: &str| server.client().call(&["EVAL", script, "0"]);
+    assert!(eval("redis.call('set', 'undone', 1) redis.call('info')").is_error("ERR"));
+    eval(
+        "for i = 1, 3000 do redis.call('zadd', 'z', 'incr', i, 'm') end redis.call('set', 'last', 1)",
+    );
+    let received = events.read_until_key("last");
+    let increment = json!({ "db": 0, "key": "z", "event": "zincr" });
+    assert_eq!(received.len(), 3001);
+    assert!(
+        received[..3000]
+            .iter()
+            .all(|(_, change)| *change == increment)
+    );
+}
+
+#[test]
 fn the_change_feed_streams_changes_and_resumes_after_a_server_crash() {
     let (mut server, client) = start_http_server(&["--change-feed-size", "1mb"]);
     let mut resp_client = server.client();
