@@ -42,6 +42,7 @@ mod sentinel;
 mod session;
 mod statistics;
 mod transaction;
+mod transaction_order;
 pub(in crate::node) mod user_lease;
 pub(in crate::node) mod waiting;
 pub(in crate::node) mod witness;

@@ -2,6 +2,7 @@
 
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
+use crate::catalog::Feature;
 use crate::client::{Client, Flow, Request, encode_client_command};
 use crate::command::session::Transaction;
 use crate::command::{
@@ -97,7 +98,9 @@ pub(super) fn check_transaction_once(
     check_once(engine, client, once)?;
     let mut spans = Vec::new();
     for queued in &transaction.queued_commands {
-        if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans) {
+        if let Some((spec, _, args)) = decode_queued_command(queued, &mut spans)
+            && !(spec.is_publish_command() && engine.catalog.supports(Feature::LoggedMessages))
+        {
             once.check_command(spec, args)?;
         }
     }

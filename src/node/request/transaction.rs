@@ -2,15 +2,15 @@
 //!
 //! Queued commands run at EXEC. None of them runs after DISCARD, or if EXEC is rejected.
 //! - The commands that access keys (*key commands*) go through the Raft log as one write, or run as one read, so they
-//!   are atomic.
+//!   are atomic. `PUBLISH` and `SPUBLISH` are part of that write if there are key commands or watched keys.
 //! - Node and connection commands (`INFO`, `CONFIG SET`, `CLIENT KILL`) are *unlogged*: they are not part of that
-//!   write. They run right after the key commands, in order, and before the connection's next request. So a setting
-//!   takes effect at the end of the transaction, wherever it was queued. Only `SELECT` affects the commands queued
-//!   after it.
+//!   write. They run right after the key commands, in order, and before the connection's next request. Those for which
+//!   that would make a difference run before the key commands (`transaction_order.rs`).
 //! - Commands on eventually consistent databases are unlogged too. They run one by one, not atomically.
 //! - Replies are in the order of the queued commands.
-//! - The unlogged commands do not run if the key commands failed as a whole (`-CLUSTERDOWN`, `-UNCERTAIN`), or if the
-//!   connection was killed meanwhile.
+//! - The remaining unlogged commands do not run if the key commands failed as a whole (`-CLUSTERDOWN`, `-UNCERTAIN`), or
+//!   if the connection was killed meanwhile. If an early command has had an effect, each of the others replies with that
+//!   error in the array of `EXEC`.
 //! - ACL permissions are checked again at EXEC (`admit.rs`).
 //!
 //! Inside a transaction, `WITH` can wrap only the `EXEC`: its options apply to all of the queued commands.
@@ -18,6 +18,7 @@
 use crate::base::config::Durability;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
+use crate::catalog::Feature;
 use crate::client::{Client, Flow, Request, encode_client_command, reply_now};
 use crate::command::session::parse_database;
 use crate::command::session::{ExecPhase, Transaction, WatchedKey};
@@ -41,6 +42,7 @@ use super::handlers::{SessionHandlers, session_handler};
 use super::once::check_transaction_once;
 use super::reserve::reserve_memory_for_transaction;
 use super::scope::{is_cluster_scope, multi_shard_header_slot};
+use super::transaction_order::{keep_reply_for_exec, run_early_commands, select_early_commands};
 use super::{monitor, once};
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -236,7 +238,9 @@ impl Engine {
         transaction.has_writes |= spec.writes();
         transaction.is_pausable |= is_pausable;
         transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
-        transaction.has_session_commands |= is_unlogged;
+        transaction.has_session_commands |= is_unlogged && !spec.is_publish_command();
+        transaction.has_key_commands |= !is_unlogged;
+        transaction.has_messages |= spec.is_publish_command();
         transaction.placement = transaction.placement.combine_independent(target);
         transaction.queued_commands.push_back(queued);
         self.outbox.routing.record_if_keyspace_wide(
@@ -250,7 +254,12 @@ impl Engine {
     /// Submits the queued key commands as one write to the Raft log, or as one read if none of them writes. If there
     /// are unlogged commands, the EXEC request is retried until they have run too.
     fn exec(&mut self, client: &mut Client, id: u64, options: WithOptions<'_>) -> Flow {
-        if client.session.is_exec_in_progress() {
+        let transaction = client.session.transaction.as_ref();
+        if transaction.is_some_and(|one| !one.early_positions.is_empty()) {
+            if !run_early_commands(self, client, id) {
+                return Flow::Retry;
+            }
+        } else if client.session.is_exec_in_progress() {
             return self.run_unlogged_commands(client, id);
         }
         // Wait for the key versions that WATCH requested.
@@ -272,47 +281,96 @@ impl Engine {
             return Flow::Continue;
         };
         if let Some(error) = self.abort_reason(client, &transaction, target, options) {
-            client.session.unwatch();
-            client.reply_error(error);
-            return Flow::Continue;
+            return self.abort(client, id, transaction, error);
         }
+        transaction.logs_messages = transaction.has_messages
+            && (transaction.has_key_commands || client.session.watched_bytes > 0)
+            && self.catalog.supports(Feature::LoggedMessages);
         // A database may have become eventually consistent since the command was queued.
         let has_eventual = || {
-            transaction
-                .queued_commands
-                .iter()
-                .any(|one| self.is_queued_command_unlogged(one))
+            let mut queued = transaction.queued_commands.iter();
+            queued.any(|one| self.is_queued_command_unlogged(&transaction, one))
         };
-        let has_unlogged =
-            transaction.has_session_commands || self.eventual.is_enabled() && has_eventual();
+        let has_unlogged = transaction.has_session_commands
+            || transaction.has_messages && !transaction.logs_messages
+            || self.eventual.is_enabled() && has_eventual();
         if has_unlogged && !client.is_idle() {
             // The key commands' reply is intercepted to build EXEC's array, so no other reply may be pending.
             client.session.transaction = Some(transaction);
             return Flow::Retry;
         }
+        if has_unlogged && transaction.early_replies.is_empty() {
+            if let Err(error) = select_early_commands(self, client, &mut transaction) {
+                transaction.has_early_effects = false;
+                let error = error.discarding_transaction().into();
+                return self.abort(client, id, transaction, error);
+            }
+            if !transaction.early_positions.is_empty() {
+                self.start_queued_commands(client, &mut transaction);
+                client.session.transaction = Some(transaction);
+                return self.exec(client, id, options);
+            }
+        }
         let is_local = self.runs_in_local_group(target);
-        if !self.count_subscribers(client, id, Scripts::InTransaction(&transaction))
+        if transaction.logs_messages && !self.outbox.pubsub.has_publish_capacity()
+            || !self.count_subscribers(client, id, Scripts::InTransaction(&transaction))
             || is_local && !reserve_memory_for_transaction(self, client, id, &transaction)
         {
             client.session.transaction = Some(transaction);
             return Flow::Retry;
         }
+        self.submit_key_commands(client, id, transaction, (target, has_unlogged), options)
+    }
+
+    /// Checks the queued commands against the user's current rules, and shows them to monitors unless the early
+    /// commands have done so.
+    fn start_queued_commands(&mut self, client: &Client, transaction: &mut Transaction) {
         if !client.session.login.is_unrestricted() {
-            self.recheck_acl_of_queued_commands(client, &mut transaction);
+            self.recheck_acl_of_queued_commands(client, transaction);
         }
-        if self.outbox.monitors.is_active {
-            monitor::feed_queued_commands(self, client, &transaction);
+        if self.outbox.monitors.is_active && transaction.early_replies.is_empty() {
+            monitor::feed_queued_commands(self, client, transaction);
         }
+    }
+
+    /// Ends a transaction without running its key commands.
+    fn abort(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        transaction: Transaction,
+        error: Failure,
+    ) -> Flow {
+        client.session.unwatch();
+        let output_len = client.out.len();
+        client.reply_error(error);
+        if !transaction.has_early_effects {
+            return Flow::Continue;
+        }
+        client.session.transaction = Some(transaction);
+        keep_reply_for_exec(client, output_len);
+        self.run_unlogged_commands(client, id)
+    }
+
+    fn submit_key_commands(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        mut transaction: Transaction,
+        (target, has_unlogged): (Placement, bool),
+        options: WithOptions<'_>,
+    ) -> Flow {
+        self.start_queued_commands(client, &mut transaction);
         let watched = client.session.unwatch();
         // Build the internal `EXEC` command. Its arguments are the watched keys, then the queued key commands.
         let mut exec = OwnedArgs::with_empty_name([encode_watched_keys(&watched)]);
         let logged = transaction
             .queued_commands
             .iter()
-            .filter(|one| !self.is_queued_command_unlogged(one));
+            .filter(|one| !self.is_queued_command_unlogged(&transaction, one));
         logged.for_each(|queued| exec.push(queued));
         let args = exec.args();
-        let writes = transaction.has_writes;
+        let writes = transaction.has_writes || transaction.logs_messages;
         if has_unlogged {
             let nothing_to_send = watched.is_empty() && args.len() == 2;
             transaction.phase = match nothing_to_send {
@@ -324,14 +382,13 @@ impl Engine {
                 return self.run_unlogged_commands(client, id);
             }
         }
+        let output_len = client.out.len();
         self.send_exec(client, id, args, (target, writes), options);
-        if has_unlogged && !client.is_idle() {
-            client.divert_last_reply_to_exec();
-            return Flow::Retry;
+        if !has_unlogged {
+            return Flow::Continue;
         }
-        // The transaction was sent, or was rejected immediately.
-        client.session.transaction = None;
-        Flow::Continue
+        keep_reply_for_exec(client, output_len);
+        self.run_unlogged_commands(client, id)
     }
 
     /// Whether a connection has to wait before it submits or forwards a transaction.
@@ -480,13 +537,7 @@ impl Engine {
                     client.reply(&Reply::Raw(format!("*{count}\r\n").into_bytes().into()));
                     (reply, used)
                 }
-                // The transaction was rejected, so the unlogged commands do not run either.
-                _ => {
-                    client.session.transaction = None;
-                    client.reply(&Reply::Raw(reply.into()));
-                    client.flush_deferred_pushes();
-                    return Flow::Continue;
-                }
+                _ => return reply_with_rejection(client, reply),
             },
             pending => {
                 transaction.phase = pending;
@@ -511,9 +562,15 @@ impl Engine {
                 client.flush_deferred_pushes();
                 break;
             };
-            let flow = match decode_queued_command(&queued, &mut spans) {
+            let unlogged = decode_queued_command(&queued, &mut spans)
+                .filter(|(spec, db, _)| self.is_unlogged_in(transaction, spec, *db));
+            let early_reply = queued
+                .is_empty()
+                .then(|| transaction.early_replies.pop_front());
+            let flow = match (early_reply.flatten(), unlogged) {
+                (Some(reply), _) => reply_now(client, Ok(Reply::Raw(reply.into()))),
                 _ if client.is_full() || client.out.len() > written_max => Flow::Retry,
-                Some((spec, db, args)) if self.is_unlogged(spec, db) => {
+                (_, Some((spec, _, args))) => {
                     let durability = client.session.durability;
                     self.route(client, Request { id, spec, args }, durability)
                 }
@@ -543,10 +600,20 @@ impl Engine {
                 && runs_on_eventually_consistent_db(spec))
     }
 
-    fn is_queued_command_unlogged(&self, queued: &[u8]) -> bool {
+    /// Like [`Engine::is_unlogged`], once `EXEC` has decided about the transaction's messages.
+    pub(super) fn is_unlogged_in(&self, transaction: &Transaction, spec: &Spec, db: u8) -> bool {
+        match transaction.logs_messages && spec.is_publish_command() {
+            true => self.eventual.is_eventually_consistent(db),
+            false => self.is_unlogged(spec, db),
+        }
+    }
+
+    /// An early command that has run is empty.
+    fn is_queued_command_unlogged(&self, transaction: &Transaction, queued: &[u8]) -> bool {
         let header = mutation::parse_header(queued);
         let found = header.and_then(|header| Some((by_id(header.id)?, header.db)));
-        found.is_some_and(|(spec, db)| self.is_unlogged(spec, db))
+        queued.is_empty()
+            || found.is_some_and(|(spec, db)| self.is_unlogged_in(transaction, spec, db))
     }
 
     /// Whether the client has a transaction, with no watched keys and only unlogged commands.
@@ -559,7 +626,7 @@ impl Engine {
             .is_some_and(|transaction| {
                 let mut queued = transaction.queued_commands.iter();
                 client.session.watched_bytes == 0
-                    && queued.all(|one| self.is_queued_command_unlogged(one))
+                    && queued.all(|one| self.is_queued_command_unlogged(transaction, one))
             })
     }
 
@@ -627,6 +694,27 @@ impl Engine {
         }
         Flow::Continue
     }
+}
+
+/// Ends a transaction whose key commands were rejected as a whole with `rejection`. Its remaining unlogged commands do
+/// not run either.
+fn reply_with_rejection(client: &mut Client, rejection: Vec<u8>) -> Flow {
+    let transaction = client.session.transaction.take();
+    if let Some(mut transaction) = transaction.filter(|one| one.has_early_effects) {
+        let count = transaction.queued_commands.len();
+        client.reply(&Reply::Raw(format!("*{count}\r\n").into_bytes().into()));
+        for queued in &transaction.queued_commands {
+            let early_reply = queued
+                .is_empty()
+                .then(|| transaction.early_replies.pop_front());
+            let reply = early_reply.flatten().unwrap_or_else(|| rejection.clone());
+            client.reply(&Reply::Raw(reply.into()));
+        }
+    } else {
+        client.reply(&Reply::Raw(rejection.into()));
+    }
+    client.flush_deferred_pushes();
+    Flow::Continue
 }
 
 /// The error for a transaction over the size limit. Watched keys count towards that limit, because they are sent with

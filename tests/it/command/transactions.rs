@@ -126,7 +126,7 @@ fn node_local_commands_run_at_exec_in_order() {
             &mut client,
             &[
                 "INCR here",
-                "INFO keyspace",
+                "INFO server",
                 name,
                 "WAIT 1 0",
                 "SELECT 3",
@@ -147,7 +147,7 @@ fn node_local_commands_run_at_exec_in_order() {
         let replies = replies.elements();
         assert_eq!(replies.len(), 15);
         assert_eq!(replies[0], integer(1));
-        assert!(replies[1].text().contains("db0:keys="), "{replies:?}");
+        assert!(replies[1].text().contains("redis_version"), "{replies:?}");
         assert_eq!(replies[2..6], [ok(), integer(0), ok(), ok()]);
         assert_eq!(replies[6], error("ERR DB index is out of range"));
         assert_eq!(replies[7..9], [bulk("x"), ok()]);

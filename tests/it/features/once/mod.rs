@@ -192,13 +192,7 @@ fn what_cannot_run_once_is_refused() {
             ("WITH ONCE r 9 EXEC", "-EXECABORT"),
         ],
     );
-    for other in [
-        "SELECT 2",
-        "PUBLISH c m",
-        "SCAN 0",
-        "MEMORY USAGE n",
-        "DEL r",
-    ] {
+    for other in ["SELECT 2", "SCAN 0", "MEMORY USAGE n", "DEL r"] {
         let reply = transaction(&mut client, &["INCR n", other], "WITH ONCE r 60000 EXEC");
         assert!(
             reply.starts_with("-EXECABORT") && reply.contains("ONCE"),
