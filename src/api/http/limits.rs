@@ -16,6 +16,10 @@ pub const HTTP_BODY_TIMEOUT_S: u64 = 120;
 /// budget.
 pub const HTTP_BODY_BUDGET_BYTES: usize = 256 * 1024 * 1024;
 
+/// How often a conditional write is tried while its key keeps changing and its condition stays true, as `If-Match: *`
+/// can. One writer succeeds in each round, so this many can compete for a key.
+pub const HTTP_CONDITION_ATTEMPTS_MAX: usize = 64;
+
 /// The chunk size for sending a body.
 pub const HTTP_BODY_CHUNK_BYTES: usize = 256 * 1024;
 

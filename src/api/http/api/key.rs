@@ -7,15 +7,17 @@ use hyper::{Method, Response, StatusCode};
 use crate::api::embed::Reply;
 use crate::api::http::body::{ResponseBody, read_body, reserve_body_memory};
 use crate::api::http::idempotency::IdempotencyKey;
+use crate::api::http::limits::HTTP_CONDITION_ATTEMPTS_MAX;
 use crate::api::http::query::{Query, RequestOptions, percent_decode};
 use crate::api::http::response::{HttpError, HttpResponse, HttpResult};
 use crate::api::http::session::{HttpSession, TransactionCommand};
 use crate::api::http::state::{BodyBudget, BodyReservation};
 use crate::base::config::Consistency;
+use crate::base::error::ErrorCode;
 use crate::net::resp::Failure;
 
 use super::ApiRequest;
-use super::versions::{Preconditions, format_etag, precondition_failed};
+use super::versions::{Preconditions, format_etag};
 
 /// The path prefix before the key. The key may contain slashes.
 pub const KEY_PATH_PREFIX: &str = "/v1/keys/";
@@ -209,6 +211,25 @@ async fn write_if_preconditions_hold(
     conditions: Preconditions,
     receipt: Option<String>,
 ) -> HttpResult {
+    // An aborted transaction does not show that a precondition is false, so they are checked again.
+    for _ in 0..HTTP_CONDITION_ATTEMPTS_MAX {
+        let attempt = try_write(session, key, &command, &conditions, receipt.as_deref());
+        if let Some(response) = attempt.await? {
+            return Ok(response);
+        }
+    }
+    let reason = ErrorCode::TryAgain.with("the key changed each time its condition was checked");
+    Err(Failure::from(reason).into())
+}
+
+/// Returns `None` if `WATCH` has aborted the write.
+async fn try_write(
+    session: &HttpSession<'_>,
+    key: &[u8],
+    command: &[&[u8]],
+    conditions: &Preconditions,
+    receipt: Option<&str>,
+) -> Result<Option<HttpResponse>, HttpError> {
     let is_delete = command.len() == 2;
     let version = match conditions.is_conditional() {
         true => {
@@ -219,7 +240,7 @@ async fn write_if_preconditions_hold(
         false => None,
     };
     // The first attempt has changed the version, so a retry fails its own precondition.
-    let is_retry = match &receipt {
+    let is_retry = match receipt {
         Some(receipt) if conditions.check(version).is_err() => {
             watch_receipt(session, receipt).await?
         }
@@ -229,17 +250,16 @@ async fn write_if_preconditions_hold(
     session
         .queue_transaction(&[
             TransactionCommand::Internal(vec![b"EXISTS", key]),
-            TransactionCommand::User(command),
+            TransactionCommand::User(command.to_vec()),
             TransactionCommand::Internal(vec![b"OBJECT", b"VERSION", key]),
         ])
         .await?;
     if conditions.is_conditional() && !is_retry {
         conditions.check(version)?;
     }
-    let replies = session
-        .exec_queued_transaction(receipt.as_deref())
-        .await?
-        .ok_or_else(precondition_failed)?;
+    let Some(replies) = session.exec_queued_transaction(receipt).await? else {
+        return Ok(None);
+    };
     if let Some(Reply::Error(text)) = replies.get(1) {
         return Err(HttpError::from_result(text.clone()));
     }
@@ -252,7 +272,7 @@ async fn write_if_preconditions_hold(
     }
     match (is_delete, existed) {
         (true, false) => Err(not_found()),
-        (false, false) => Ok(empty_response(StatusCode::CREATED, headers)),
-        _ => Ok(empty_response(StatusCode::NO_CONTENT, headers)),
+        (false, false) => Ok(Some(empty_response(StatusCode::CREATED, headers))),
+        _ => Ok(Some(empty_response(StatusCode::NO_CONTENT, headers))),
     }
 }

@@ -105,7 +105,7 @@ impl Preconditions {
 }
 
 /// The error with status 412.
-pub fn precondition_failed() -> HttpError {
+fn precondition_failed() -> HttpError {
     let text = "precondition failed: the key's version does not satisfy If-Match or If-None-Match; nothing was done";
     HttpError::new(StatusCode::PRECONDITION_FAILED, text)
 }
