@@ -13,9 +13,33 @@ pub struct Backlog {
     failed_ms: Option<u64>,
     /// When the transport's buffer was last full. The requests that arrive soon after it have waited in the socket.
     buffer_full_ms: Option<u64>,
+    /// The next `dated_bytes` of requests had arrived by `dated_ms`, on the monotonic clock.
+    dated_bytes: usize,
+    dated_ms: u64,
 }
 
 impl Backlog {
+    /// Records that `bytes` of requests have to wait.
+    #[inline]
+    pub fn on_postponed(&mut self, bytes: usize) {
+        if self.dated_bytes == 0 {
+            (self.dated_bytes, self.dated_ms) = (bytes, clock::monotonic_ms());
+        }
+    }
+
+    #[inline]
+    pub fn on_dispatched(&mut self, bytes: usize) {
+        self.dated_bytes = self.dated_bytes.saturating_sub(bytes);
+    }
+
+    /// A time by which the next request had begun to arrive, on the monotonic clock.
+    pub fn arrived_by_ms(&self) -> u64 {
+        match self.dated_bytes {
+            0 => u64::MAX,
+            _ => self.dated_ms,
+        }
+    }
+
     /// Records that a request has failed in an outage.
     pub fn mark_overdue(&mut self) {
         self.failed_ms = Some(clock::monotonic_ms());

@@ -27,12 +27,28 @@ enum BlockingPhase {
     Cancelling(u32),
 }
 
+/// What a connection's writes in flight may add to keys that other clients are blocked on.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PushesInFlight {
+    /// An upper bound on the elements that commands other than scripts add.
+    pub elements: u32,
+    pub has_script: bool,
+}
+
+impl PushesInFlight {
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.elements == 0 && !self.has_script
+    }
+}
+
 /// One connection's blocking state.
 #[derive(Debug, Default)]
 pub struct BlockingState {
     phase: BlockingPhase,
     /// The hash of the last blocking request, and whether it actually blocked.
     last_request: (u64, bool),
+    pub pushes: PushesInFlight,
 }
 
 impl BlockingState {

@@ -20,12 +20,12 @@ mod splices;
 mod view;
 
 pub use backlog::Backlog;
-pub use blocking::WaitHandle;
+pub use blocking::{PushesInFlight, WaitHandle};
 pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
 pub use filter::ClientFilter;
 pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, fail_now,
-    reply_now,
+    is_seq_before, reply_now,
 };
 pub use script_attempt::{ProvisionalScript, RerunQueue};
 pub use source_link::{

@@ -57,6 +57,12 @@ impl Client {
     }
 }
 
+/// Whether the reply `seq` precedes the reply `other`. Sequence numbers wrap around.
+#[inline]
+pub fn is_seq_before(seq: u32, other: u32) -> bool {
+    (seq.wrapping_sub(other) as i32) < 0
+}
+
 /// Queues a reply that is already available, and continues with the next request.
 pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> Flow {
     client.reply(&reply.unwrap_or_else(Reply::Error));

@@ -146,6 +146,17 @@ impl BatchOrigin {
         }
     }
 
+    /// Returns a copy for a batch whose commands have changed. The router plans it anew.
+    pub fn without_plan(&self) -> BatchOrigin {
+        BatchOrigin {
+            callers: self.callers.clone(),
+            reads: self.reads.clone(),
+            plan: None,
+            resumed_wait: self.resumed_wait.clone(),
+            ..*self
+        }
+    }
+
     /// Returns a copy that has only the batch's reads and their callers.
     pub fn without_writes(&self) -> BatchOrigin {
         BatchOrigin {

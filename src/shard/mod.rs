@@ -81,5 +81,5 @@ pub use plan::{Plan, PlanOptions};
 pub use planner::IsConfined;
 pub use router::{Recipients, Router, RouterLinks};
 pub use snapshot::SnapshotStep;
-pub use waiting::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, WaiterRetry};
+pub use waiting::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, WaitedKeys, WaiterRetry};
 pub use worker::Shard;

@@ -19,7 +19,7 @@ use super::loan::ShardMessage;
 use super::ownership::{hand_back, redirect};
 use super::waiting::{
     DEMOTED_TO_REPLICA_ERROR, HeldReply, HoldId, Key, OnRelease, ReadyKeys, UnblockReason,
-    WaitMessage, WaitUpdate, Waiter, WaiterRetry, WaiterStage, WakeAction,
+    WaitMessage, WaitUpdate, WaitedKeys, Waiter, WaiterRetry, WaiterStage, WakeAction,
 };
 use super::worker::Shard;
 
@@ -59,6 +59,11 @@ impl Shard {
         for key in keys {
             self.wake_key_waiters(key, hold, host);
         }
+    }
+
+    /// Call it before the first client blocks.
+    pub fn publish_waiters_in(&mut self, table: WaitedKeys) {
+        self.waiting.waiters.published = Some(table);
     }
 
     /// Sets whether the [`Host`] gets every key that may unblock a client, for the waits on other nodes.

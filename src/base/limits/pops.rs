@@ -55,6 +55,18 @@ const _: () =
 /// this, it is assumed to have given up.
 pub const HALF_CLOSED_POP_MS_MAX: u64 = 1000;
 
+/// A client has given up on its requests if it closes its connection after this many ticks of 100 ms without any
+/// traffic. That is below the usual timeouts of a second or more, and above the delay between the data and the close of
+/// a client that does not wait. Ticks are counted, because a core that was blocked sees a close late.
+pub const GIVE_UP_TICKS_MIN: u64 = 5;
+
+/// The number of buckets in a node's table of the keys that clients are blocked on. A write to a key in an empty one takes
+/// no lock.
+pub const WAITED_KEY_BUCKETS: usize = 1024;
+
+/// Data that lives this long outlasts the wake-up of a blocked client, which takes two commits.
+pub const WAKEUP_MS_MAX: i64 = 1000;
+
 /// The size of the largest pop whose elements can go back. They must fit into one command and one checkpoint row.
 pub const POP_RETURN_BYTES_MAX: usize = 1024 * 1024 * 1024;
 

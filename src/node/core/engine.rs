@@ -282,6 +282,7 @@ impl Engine {
         let (has_change_feed, freshness) = (shared.change_feed.is_some(), shared.freshness.clone());
         if let Some(shard) = &mut shard {
             router.connect(shard);
+            shard.publish_waiters_in(shared.waited_keys.clone());
         }
         let mut routed_indexes = Vec::new();
         if let Some(raft) = &raft {

@@ -21,6 +21,7 @@ use crate::features::tracking;
 use crate::node::cluster::digests::{DigestSample, Listing};
 use crate::node::groups::events::EventKind;
 use crate::node::groups::{ForwardedCommandReply, Routes};
+use crate::node::order::abandoned::AbandonedRequests;
 use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
@@ -42,6 +43,8 @@ pub enum Message {
     Replies(Box<Replies>),
     /// One iteration's batch, for the Raft core.
     Submit(Box<Submission>),
+    /// To the Raft core: a client has given up on its requests.
+    Abandoned(AbandonedRequests),
     /// The next delivery, for the receiver's shard.
     Deliver(Arc<Delivery>),
     /// One of the receiver's batches was rejected.

@@ -70,6 +70,7 @@ pub(in crate::node) struct Outboxes {
     pub routing: RoutingState,
     pub events: EventRecorder,
     pub pops: PopTracker,
+    pub waited_keys: crate::shard::WaitedKeys,
     pub scripts: CoreScripts,
     script_growth: ScriptGrowth,
     /// The keyspace events that must be recorded for notifications, client tracking, the change feed or Redis replicas.
@@ -119,6 +120,7 @@ impl Outboxes {
                 raft.and_then(|raft| raft.groups.clone()),
             ),
             pops: PopTracker::default(),
+            waited_keys: shared.waited_keys,
             scripts: CoreScripts::new(core, shared.scripts),
             script_growth: shared.reservations.script_growth.clone(),
             wanted_events: EventSet::NONE,

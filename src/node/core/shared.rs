@@ -20,7 +20,7 @@ use crate::node::script_watch::ScriptWatch;
 use crate::psync::HasReplicas;
 use crate::raft::SharedLease;
 use crate::rt::Backend;
-use crate::shard::RouterLinks;
+use crate::shard::{RouterLinks, WaitedKeys};
 
 use super::freshness::Freshness;
 use super::user_source::UserFile;
@@ -45,6 +45,7 @@ pub struct SharedState {
     /// Statistics for partitioning: shard sizes, and commands that splitting the Raft group would affect.
     pub usage: PartitioningStats,
     pub router_links: RouterLinks,
+    pub waited_keys: WaitedKeys,
     pub freshness: Freshness,
     pub read_lease: SharedLease,
     pub backend: Backend,
@@ -79,6 +80,7 @@ impl SharedState {
             reservations: SharedReservations::new(cores),
             usage: PartitioningStats::default(),
             router_links: RouterLinks::new(cores),
+            waited_keys: WaitedKeys::default(),
             freshness: Freshness::default(),
             read_lease: SharedLease::default(),
             backend: Backend::default(),

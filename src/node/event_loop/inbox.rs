@@ -19,6 +19,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::groups::events::EventKind;
+use crate::node::order::abandoned::AbandonedRequests;
 use crate::node::order::proxy::{ProxyReplies, commands_with_callers};
 use crate::node::order::sequencer::{Outgoing, Sequencer};
 use crate::node::order::submission::Submission;
@@ -346,6 +347,7 @@ impl Engine {
             Message::Reads(reads) => self.run_reads(from, &reads, clients),
             Message::Replies(replies) => self.deliver_replies(&replies, clients),
             Message::Submit(submission) => self.on_submission(*submission),
+            Message::Abandoned(requests) => self.on_abandoned(requests),
             Message::BatchRejected(batch, reason) => {
                 self.on_batch_rejected(&batch, &reason, clients)
             }
@@ -456,6 +458,30 @@ impl Engine {
         }
         if let Some(raft) = &self.raft {
             raft.sequencer.submit(submission);
+        }
+    }
+
+    /// Drops a client's writes before the reply `end_seq`, as far as they have not left this node or reached its log.
+    #[cold]
+    pub fn abandon_requests(&mut self, client: u64, end_seq: u32) {
+        let requests = AbandonedRequests {
+            connection: (self.core, client),
+            end_seq,
+        };
+        match self.raft {
+            Some(_) => self.on_abandoned(requests),
+            None => self
+                .outbox
+                .send(self.layout.raft_core, Message::Abandoned(requests)),
+        }
+    }
+
+    fn on_abandoned(&self, requests: AbandonedRequests) {
+        if let Some(raft) = &self.raft {
+            raft.sequencer.abandon(requests);
+        }
+        if let Some(groups) = self.groups() {
+            groups.forwarding.abandon(requests);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Sends the RPCs (*calls*) that forward local clients' commands to the Raft groups that own their slots.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,20 +12,24 @@ use futures::future::{LocalBoxFuture, join_all};
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::base::limits::{GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS};
+use crate::base::limits::{
+    FORWARD_TIMEOUT_MS, GOSSIP_TIMEOUT_MS, SETTLE_POLL_MS_MAX, SHARED_CATALOG_WAIT_MS,
+};
 use crate::base::payload::Payload;
 use crate::base::slot::Placement;
 use crate::command::group_split::CATALOG_REVISION_ID;
-use crate::command::mutation;
+use crate::command::{EXEC_ID, ONCE_ID, Route, by_id, mutation};
 use crate::net::resp::Protocol;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::cluster::settle::SentCall;
+use crate::node::order::abandoned::AbandonedRequests;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{Outcome, RemoteReplies, RemoteRequest, STATUS_NO_ROOM};
 use crate::raft::response::unsupported;
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
+use crate::shard::connection_order::{ConnectionId, connection};
 use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::forwarder::{ForwardedCommandReply, Forwarder, GroupCall, PAUSED_QUEUE};
@@ -51,6 +56,8 @@ pub struct Forwarding {
     gossip: Rc<Gossip>,
     forwarder: RefCell<Forwarder>,
     pending_parts: PendingParts,
+    /// Each with the time by which those requests have timed out, on the monotonic clock.
+    abandoned: RefCell<BTreeMap<ConnectionId, (AbandonedRequests, u64)>>,
 }
 
 impl Forwarding {
@@ -60,6 +67,7 @@ impl Forwarding {
             gossip: gossip.clone(),
             forwarder: RefCell::default(),
             pending_parts: PendingParts::default(),
+            abandoned: RefCell::default(),
         })
     }
 
@@ -68,6 +76,42 @@ impl Forwarding {
         self.forwarder
             .borrow_mut()
             .push(command, is_overdue, &self.node.map(), now_ms);
+    }
+
+    /// Keeps the abandoned writes from being sent, also after a call with them was refused.
+    pub fn abandon(&self, requests: AbandonedRequests) {
+        let timeout_ms = self.node.rpc().sequencer.no_quorum_timeout().0 + FORWARD_TIMEOUT_MS;
+        let until_ms = clock::monotonic_ms() + 2 * timeout_ms;
+        self.abandoned
+            .borrow_mut()
+            .insert(requests.connection, (requests, until_ms));
+        self.forwarder.borrow_mut().schedule_poll();
+    }
+
+    pub(super) fn is_abandoned(&self, caller: &Caller) -> bool {
+        let abandoned = self.abandoned.borrow();
+        let found = abandoned.get(&connection(caller));
+        found.is_some_and(|(requests, _)| requests.has_write_of(caller))
+    }
+
+    /// A part of a client's command is dropped only if it is all that the command writes. The steps of a transaction over
+    /// groups, or of a flush, must go on once they have begun.
+    fn refuse_abandoned(&self) {
+        let is_refused = |ForwardedCommand {
+                              caller, command, ..
+                          }: &ForwardedCommand| {
+            let is_whole = || {
+                let spec = mutation::parse_header(command).and_then(|header| by_id(header.id));
+                spec.is_some_and(|spec| {
+                    matches!(spec.id, EXEC_ID | ONCE_ID)
+                        || spec.route == Route::Write && !spec.name.starts_with("__")
+                })
+            };
+            self.is_abandoned(caller)
+                || self.is_abandoned(&self.pending_parts.client_of(caller)) && is_whole()
+        };
+        let mut forwarder = self.forwarder.borrow_mut();
+        forwarder.refuse_queued(is_refused, &AbandonedRequests::refusal());
     }
 
     /// Queues a reply that no call has produced, for its connection's core.
@@ -135,6 +179,9 @@ impl Forwarding {
         if self.node.take_map_change() {
             self.forwarder.borrow_mut().schedule_poll();
         }
+        if !self.abandoned.borrow().is_empty() {
+            self.refuse_abandoned();
+        }
         let (calls, leaderless) = self.forwarder.borrow_mut().take_calls(
             &self.node.map(),
             |id| self.node.leader_of(id),
@@ -178,7 +225,11 @@ impl Forwarding {
         let map = self.node.map();
         let mut forwarder = self.forwarder.borrow_mut();
         forwarder.set_timeout(self.node.rpc().sequencer.no_quorum_timeout());
-        forwarder.expire(&map, leader_of, clock::monotonic_ms());
+        let now_ms = clock::monotonic_ms();
+        forwarder.expire(&map, leader_of, now_ms);
+        self.abandoned
+            .borrow_mut()
+            .retain(|_, (_, until_ms)| now_ms < *until_ms);
     }
 
     fn spawn_call(self: &Rc<Self>, call: GroupCall) {

@@ -379,6 +379,29 @@ impl Forwarder {
         self.needs_poll = true;
     }
 
+    /// Fails the queued commands that `is_refused` selects.
+    pub fn refuse_queued(
+        &mut self,
+        is_refused: impl Fn(&ForwardedCommand) -> bool,
+        reason: &Unavailable,
+    ) {
+        for queue in self.queues.values_mut() {
+            queue.items.retain(
+                |QueuedCommand {
+                     forwarded_command: command,
+                     ..
+                 }| {
+                    let is_refused = is_refused(command);
+                    self.replies
+                        .extend(is_refused.then(|| {
+                            ForwardedCommandReply::failed(command.caller, reason.clone())
+                        }));
+                    !is_refused
+                },
+            );
+        }
+    }
+
     /// Makes the next [`Forwarder::take_calls`] check the queues again, for example after the group map has changed.
     pub fn schedule_poll(&mut self) {
         self.needs_poll |= self.queues.values().any(|queue| !queue.items.is_empty());

@@ -12,6 +12,7 @@
 //!
 //! Outside this module: the RPCs between nodes (`cluster`), and executing a delivery (`crate::shard`).
 
+pub mod abandoned;
 mod batching;
 pub mod call_id;
 mod call_timing;

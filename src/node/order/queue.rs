@@ -16,6 +16,7 @@ use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 use crate::shard::connection_order::LaterWrites;
 
+use super::abandoned::{AbandonedRequests, replace_abandoned};
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 use super::read_index::ReadIndex;
 use super::submission::Submission;
@@ -45,6 +46,8 @@ pub struct Batch {
     is_barrier: bool,
     /// The number of a batch that this batch's reads were found to wait for.
     blocked_by: Option<u64>,
+    /// The writes to drop if the batch turns out not to be in the log.
+    abandoned: Vec<AbandonedRequests>,
     state: BatchState,
 }
 
@@ -122,6 +125,7 @@ impl Batch {
             required_term: submission.required_term,
             is_barrier: submission.is_barrier,
             blocked_by: None,
+            abandoned: Vec::new(),
             state,
         }
     }
@@ -219,6 +223,19 @@ impl Batch {
             },
             false => BatchState::Waiting,
         };
+        self.drop_abandoned_writes();
+    }
+
+    fn drop_abandoned_writes(&mut self) {
+        if self.state == BatchState::Waiting && !self.abandoned.is_empty() {
+            let abandoned = std::mem::take(&mut self.abandoned);
+            self.data = BatchData::OwnedBuffer(replace_abandoned(
+                self.commands(),
+                &self.origin,
+                &abandoned,
+            ));
+            self.origin = Arc::new(self.origin.without_plan());
+        }
     }
 
     /// Whether the batch waits to be sent, or has only reads.
@@ -298,6 +315,21 @@ impl BatchQueue {
     pub fn requeue(&mut self, number: u64) {
         if let Some(batch) = self.iter_mut().find(|batch| batch.number == number) {
             batch.requeue();
+        }
+    }
+
+    /// Drops the abandoned writes that are unsent, and those that are found later not to be in the log.
+    pub fn abandon(&mut self, requests: AbandonedRequests) {
+        for batch in &mut self.batches {
+            if batch
+                .origin
+                .callers
+                .iter()
+                .any(|caller| requests.has_write_of(caller))
+            {
+                batch.abandoned.push(requests);
+                batch.drop_abandoned_writes();
+            }
         }
     }
 

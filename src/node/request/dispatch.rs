@@ -22,6 +22,7 @@ use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;
 use super::monitor::is_immediate_in_multi;
 use super::sampling::sample_request;
+use super::write::wakeups::{must_await_waiters, must_transaction_await_waiters};
 
 /// A request's command, or the error from looking it up.
 pub struct ResolvedCommand {
@@ -205,6 +206,17 @@ impl Engine {
     fn queue_or_route(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         if client.session.transaction.is_some() {
             return match handler_in_multi(request.spec) {
+                Some(_)
+                    if matches!(request.spec.name, "exec" | "with")
+                        && !client.session.is_exec_in_progress()
+                        && must_transaction_await_waiters(
+                            &self.outbox.waited_keys,
+                            client,
+                            self.now_ms,
+                        ) =>
+                {
+                    Flow::Retry
+                }
                 Some(function) => {
                     let errors = error_reply_total();
                     let flow = function(self, client, request);
@@ -258,6 +270,8 @@ impl Engine {
         let Request { spec, args, .. } = request;
         if !matches!(spec.route, Route::Write | Route::WriteAll(_)) {
             self.last_log_independent_work_ms = self.now_ms;
+        } else if must_await_waiters(&self.outbox.waited_keys, client, (spec, args), self.now_ms) {
+            return Flow::Retry;
         }
         match spec.route {
             Route::Read | Route::Write if spec.blocks(args) => {

@@ -1,6 +1,8 @@
 //! Appends clients' writes to this core's current batch. A batch collects the writes of one event-loop iteration, and
 //! is submitted to the Raft log as a unit.
 
+pub(super) mod wakeups;
+
 use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::catalog::Catalog;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::base::config::{Config, Name};
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    CLIENT_INDEX_BITS, INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX,
-    INPROCESS_SESSIONS_MAX, SESSION_CALLS_DEQUEUED_MAX,
+    CLIENT_INDEX_BITS, GIVE_UP_TICKS_MIN, INPROCESS_CALLS_IN_FLIGHT_MAX,
+    INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX, SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::client::{Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
 use crate::command::session::{Login, Session};
@@ -72,6 +72,8 @@ struct CallSlot {
     killed: bool,
     /// The slot's blocking call is being cancelled. It may get no reply, so the next call waits until that is done.
     is_cancelling: bool,
+    /// For how many ticks the last call has been awaited.
+    waited_ticks: u64,
     /// The slot is listed in `dirty_slots`.
     dirty: bool,
 }
@@ -80,6 +82,18 @@ impl CallSlot {
     /// Whether shutdown can proceed without waiting for this slot.
     fn is_drained(&self) -> bool {
         self.in_flight.is_empty() || self.client.awaits_replicas
+    }
+
+    /// Tells the engine, once, if the application has waited for the calls in flight and then dropped them all.
+    #[inline]
+    fn report_if_abandoned(&mut self, id: u64, engine: &mut Engine) {
+        let has_given_up = self.waited_ticks >= GIVE_UP_TICKS_MIN
+            && !self.in_flight.is_empty()
+            && self.in_flight.iter().all(|call| call.is_abandoned());
+        if has_given_up {
+            self.waited_ticks = 0;
+            engine.abandon_requests(id, self.client.next_reply_seq());
+        }
     }
 
     /// Starts to cancel a blocking command or a `WAIT` whose future was dropped. Returns the wait that the shard must
@@ -197,6 +211,13 @@ impl CallSlots {
     ) -> Option<DequeuedCall> {
         let now_ms = engine.now_ms();
         let slot = self.get(id)?;
+        slot.report_if_abandoned(id, engine);
+        // As on a connection, a request that waits for a pause or a lease ends with its client.
+        if slot.client.is_postponed && slot.session.is_some() && dequeued.call.is_abandoned() {
+            slot.client.postponed_since = None;
+            self.mark_dirty(id);
+            return None;
+        }
         if slot.killed {
             let text = "ERR the session was ended by CLIENT KILL";
             dequeued.call.complete(Err(Error::Command(text.into())));
@@ -252,6 +273,7 @@ impl CallSlots {
             slot.client.reply_error(unknown);
         }
         slot.in_flight.push_back(dequeued.call);
+        slot.waited_ticks = 0;
         self.mark_dirty(id);
         None
     }
@@ -557,7 +579,15 @@ impl Frontend for CallSlots {
         self.dirty_slots = dirty;
     }
 
-    fn tick(&mut self, _ring: &Ring, _engine: &mut Engine) {
+    fn tick(&mut self, _ring: &Ring, engine: &mut Engine) {
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            let is_awaited = slot
+                .in_flight
+                .back()
+                .is_some_and(|call| !call.is_abandoned());
+            slot.waited_ticks += u64::from(is_awaited);
+            slot.report_if_abandoned(client_id_of(index, slot.generation), engine);
+        }
         self.cancel_abandoned_calls();
     }
 

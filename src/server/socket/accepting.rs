@@ -145,7 +145,8 @@ impl Connections {
                 connection.buffer(&initial_data, now_ms);
             }
             if peer_closed {
-                connection.on_eof();
+                // No request has been postponed yet.
+                connection.on_eof(false);
             }
         }
         self.after_receive(ring, id, true);

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::limits::{
-    INPUT_PAUSE_BYTES, LARGE_INPUT_BYTES_MIN, LINGER_IDLE_MS, OUTPUT_PAUSE_BYTES,
-    SHUTDOWN_LINGER_ACTIVITY_MS,
+    GIVE_UP_TICKS_MIN, INPUT_PAUSE_BYTES, LARGE_INPUT_BYTES_MIN, LINGER_IDLE_MS,
+    OUTPUT_PAUSE_BYTES, SHUTDOWN_LINGER_ACTIVITY_MS,
 };
 use crate::client::{Client, Flow};
-use crate::command::session::Role;
+use crate::command::session::{ReplyMode, Role};
 use crate::net::resp::{Args, Decoded, Decoder};
 use crate::node::Engine;
 use crate::psync::Replica;
@@ -54,6 +54,8 @@ pub struct Connection {
     pub is_read_during_script: bool,
     /// `Connections::receive_count` at the last input.
     pub last_receive_number: u64,
+    /// `Connections::tick_count` when the connection last had input, output or progress, or was not being read.
+    pub active_tick: u64,
     /// The client has closed its side: it sends nothing more.
     pub peer_closed: bool,
     /// The client may still be sending, so closing must linger: unread input would cause a TCP reset that discards the
@@ -97,6 +99,7 @@ impl Connection {
             is_queued_for_permit: false,
             is_read_during_script: false,
             last_receive_number: 0,
+            active_tick: 0,
             peer_closed: false,
             may_be_sending: false,
             is_pipelining: false,
@@ -218,6 +221,7 @@ impl Connection {
             (used, false)
         });
         if self.input.len() != before {
+            self.client.backlog.on_dispatched(before - self.input.len());
             self.requests.clear();
         }
         self.update_permit();
@@ -234,7 +238,7 @@ impl Connection {
         }
         if self.is_waiting && self.is_next_request_still_held() {
             self.client.script.on_request_held(engine.now_ms());
-            return self.close_if_eof();
+            return self.close_if_eof(engine.is_paused());
         }
         let mut input = std::mem::take(&mut self.input);
         let before = input.len();
@@ -255,7 +259,7 @@ impl Connection {
         if self.phase != Phase::Open {
             self.drop_input();
         } else {
-            self.close_if_eof();
+            self.close_if_eof(engine.is_paused());
         }
     }
 
@@ -392,16 +396,38 @@ impl Connection {
     }
 
     /// Handles EOF from the client. Requests received earlier still get replies.
-    pub fn on_eof(&mut self) {
+    pub fn on_eof(&mut self, is_paused: bool) {
         self.peer_closed = true;
         self.client.has_peer_closed = true;
-        self.close_if_eof();
+        self.close_if_eof(is_paused);
+    }
+
+    #[inline]
+    pub fn is_peer_connected(&self) -> bool {
+        !self.peer_closed && self.phase != Phase::Broken
+    }
+
+    /// Call it when the client has closed or reset the connection. If it had been waiting for a reply for some time, drops
+    /// its undispatched requests and returns true. A client that closes right after its requests wants them to run.
+    pub fn give_up_if_waiting(&mut self, tick: u64) -> bool {
+        let client = &self.client;
+        let has_given_up = tick >= self.active_tick + GIVE_UP_TICKS_MIN
+            && (self.is_waiting || !client.is_idle())
+            && client.session.reply_mode != ReplyMode::Off
+            && !self.transport.is_sending();
+        if has_given_up && !client.session.is_exec_in_progress() {
+            self.close_after_replies();
+        }
+        has_given_up
     }
 
     /// After EOF, starts closing once all input is dispatched. As in Redis, requests queued behind a `CLIENT PAUSE` or
-    /// a `WAIT` are dropped: the wait may never end, and the client may have disconnected.
-    fn close_if_eof(&mut self) {
-        if self.peer_closed && (!self.is_waiting || self.client.is_blocked()) {
+    /// a `WAIT` are dropped: the wait may never end, and the client may have disconnected. A request that is postponed
+    /// for another reason, such as a missing leader, has a timeout.
+    fn close_if_eof(&mut self, is_paused: bool) {
+        let client = &self.client;
+        let may_wait_forever = || client.is_blocked() && (is_paused || !client.is_postponed);
+        if self.peer_closed && (!self.is_waiting || may_wait_forever()) {
             self.close_after_replies();
         }
     }

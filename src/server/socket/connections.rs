@@ -59,6 +59,11 @@ pub struct Connections {
     pub(super) to_reap: Vec<u64>,
     /// Closed connections whose client state, such as subscriptions, the engine has yet to clean up.
     pub(super) closed: Vec<u64>,
+    /// The clients that have waited for replies and then gone, each with the sequence number after those replies.
+    pub(super) abandoned: Vec<(u64, u32)>,
+    pub(super) tick_count: u64,
+    /// [`Engine::is_paused`](crate::node::Engine::is_paused) in the last iteration.
+    pub(super) is_paused: bool,
     /// The number of connections that are open only so that the client can read a final reply: rejected ones, and those
     /// in a lingering close.
     pub(super) rejected_or_lingering_count: usize,
@@ -137,6 +142,9 @@ impl Connections {
             large_input_bytes_max: usize::MAX,
             to_reap: Vec::new(),
             closed: Vec::new(),
+            abandoned: Vec::new(),
+            tick_count: 0,
+            is_paused: false,
             rejected_or_lingering_count: 0,
             scratch: DecodeScratch::default(),
             limits,
@@ -183,7 +191,8 @@ impl Connections {
     }
 
     /// Adds a connection to the table and returns its id.
-    pub(super) fn insert(&mut self, connection: Box<Connection>) -> u64 {
+    pub(super) fn insert(&mut self, mut connection: Box<Connection>) -> u64 {
+        connection.active_tick = self.tick_count;
         let index = self.free_indexes.pop().unwrap_or_else(|| {
             self.entries.push(TableEntry::default());
             self.entries.len() as u32 - 1

@@ -195,6 +195,9 @@ impl Frontend for Connections {
         if !self.awaiting_permits.is_empty() {
             self.poll_permits(ring);
         }
+        for (id, end_seq) in self.abandoned.drain(..) {
+            engine.abandon_requests(id, end_seq);
+        }
         let mut any = self.rearm_receives(ring);
         if self.handoffs.has_pending() {
             any |= self.take_handoffs(ring, engine.now_ms());
@@ -211,6 +214,7 @@ impl Frontend for Connections {
             || !self.to_rearm.is_empty()
             || !self.cancelled_waits.is_empty()
             || !self.closed.is_empty()
+            || !self.abandoned.is_empty()
             || self.has_unblocked_connection
             || self.needs_final_poll
             || self.handoffs.has_pending()
@@ -266,6 +270,7 @@ impl Frontend for Connections {
     }
 
     fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
+        self.tick_count += 1;
         self.apply_memory_limit(ring, engine);
         for id in std::mem::take(&mut self.sends_to_retry) {
             self.on_send(ring, id, Ok(0));

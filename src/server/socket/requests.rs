@@ -116,12 +116,15 @@ impl RequestReader {
                     Flow::Retry => {
                         // Decoding restarts at this request.
                         self.decoder = None;
+                        client.backlog.on_postponed(bytes.len() - offset - consumed);
                         return (offset + consumed, Flow::Retry);
                     }
                     Flow::Close => return (bytes.len(), Flow::Close),
                 }
+                client.backlog.on_dispatched(request.bytes);
                 consumed += request.bytes;
             }
+            client.backlog.on_dispatched(scratch.trailing_bytes);
             offset += consumed + scratch.trailing_bytes;
             match decoded {
                 Ok(true) => {}

@@ -55,11 +55,17 @@ impl Connections {
         self.counters.socket_reads += 1;
         self.counters.input_bytes += *result.as_ref().unwrap_or(&0) as u64;
         self.receive_count += u64::from(result.is_ok());
-        let receive_number = self.receive_count;
+        let (receive_number, tick, is_paused) =
+            (self.receive_count, self.tick_count, self.is_paused);
+        let mut receive = |connection: &mut Connection, bytes: &[u8]| {
+            connection.active_tick = tick;
+            receive(connection, bytes);
+        };
         if let Some(connection) = self.get(id) {
+            let was_connected = connection.is_peer_connected();
             connection.transport.receive_in_flight = more;
             match result {
-                Ok(0) => connection.on_eof(),
+                Ok(0) => connection.on_eof(is_paused),
                 Ok(length) => {
                     connection.last_receive_number = receive_number;
                     let session = connection.transport.session.take();
@@ -78,7 +84,7 @@ impl Connections {
                             if decrypted.is_err() {
                                 connection.phase = Phase::Broken;
                             } else if peer_closed {
-                                connection.on_eof();
+                                connection.on_eof(is_paused);
                             }
                         }
                         (None, session) => connection.transport.session = session,
@@ -91,6 +97,13 @@ impl Connections {
                         Some(libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN)
                     ) => {}
                 Err(_) => connection.phase = Phase::Broken,
+            }
+            if was_connected
+                && !connection.is_peer_connected()
+                && connection.give_up_if_waiting(tick)
+            {
+                let seq = connection.client.next_reply_seq();
+                self.abandoned.push((id, seq));
             }
         }
         if let Some(buffer) = buffer {
@@ -148,7 +161,7 @@ impl Connections {
             let connection = self.entries[index_of(*id)].connection.as_ref();
             connection.map(|one| one.last_receive_number)
         });
-        let is_crowded = self.crowded_until_ms.is_some();
+        let (is_crowded, tick) = (self.crowded_until_ms.is_some(), self.tick_count);
         for id in ids {
             if self.get(id).is_some_and(|one| one.needs_permit()) {
                 self.request_permit(id);
@@ -163,7 +176,7 @@ impl Connections {
                     true => connection.transport.receive_once(ring, id),
                     false => connection.transport.receive(ring, id),
                 }
-                any = true;
+                (connection.active_tick, any) = (tick, true);
             }
         }
         any
@@ -176,9 +189,11 @@ impl Connections {
         }
         self.counters.socket_writes += 1;
         self.counters.output_bytes += *result.as_ref().unwrap_or(&0) as u64;
+        let tick = self.tick_count;
         let Some(connection) = self.get(id) else {
             return;
         };
+        connection.active_tick = tick;
         let may_continue = connection.phase != Phase::Broken;
         match connection.transport.on_send(ring, id, result, may_continue) {
             Ok(true) => return,

@@ -28,7 +28,8 @@ impl Connections {
 
     /// Resumes the waiting connections in order. Returns whether any made progress, or will in the next iteration.
     pub(super) fn resume_waiting(&mut self, engine: &mut Engine) -> bool {
-        self.requeue_postponed(engine);
+        self.is_paused = engine.is_paused();
+        self.requeue_postponed();
         self.has_unblocked_connection = false;
         if self.waiting.is_empty() {
             self.has_deferred_connections = false;
@@ -38,6 +39,7 @@ impl Connections {
         let mut scratch = std::mem::take(&mut self.scratch);
         // For fairness, connections that made progress and still wait go to the back of the queue.
         let (mut progressed, waiting) = (Vec::new(), std::mem::take(&mut self.waiting));
+        let tick = self.tick_count;
         for id in waiting {
             let Some(connection) = self.get(id) else {
                 continue;
@@ -49,6 +51,9 @@ impl Connections {
             let before = connection.input_bytes();
             connection.resume(id, engine, &mut scratch);
             let has_progressed = connection.input_bytes() != before;
+            if has_progressed {
+                connection.active_tick = tick;
+            }
             let (waits, phase) = (connection.is_waiting, connection.phase);
             let client = &connection.client;
             let is_blocked = client.is_postponed || client.blocking.is_in_flight();
@@ -74,8 +79,8 @@ impl Connections {
     }
 
     /// Moves the connections that `CLIENT PAUSE` postponed back to the waiting queue, once the pause is over.
-    fn requeue_postponed(&mut self, engine: &Engine) {
-        if !unlikely(!self.postponed.is_empty()) || engine.is_paused() {
+    fn requeue_postponed(&mut self) {
+        if !unlikely(!self.postponed.is_empty()) || self.is_paused {
             return;
         }
         for id in std::mem::take(&mut self.postponed) {

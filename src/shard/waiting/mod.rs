@@ -35,6 +35,7 @@
 
 mod holds;
 mod queues;
+mod waited_keys;
 mod waiters;
 
 use std::sync::Arc;
@@ -45,6 +46,7 @@ use super::delivery::{CommandId, WaiterId};
 
 pub use holds::{HeldReply, Holds, OnRelease};
 pub use queues::{WaitQueues, WakeAction};
+pub use waited_keys::WaitedKeys;
 pub use waiters::{
     DEMOTED_TO_REPLICA_ERROR, UnblockReason, Waiter, WaiterRetry, WaiterStage, Waiters,
 };

@@ -12,7 +12,7 @@ use crate::command::{Route, Spec};
 use crate::net::resp::{Error, Failure, Reply};
 use crate::shard::delivery::{Caller, WaiterId};
 
-use super::{HoldId, Key, WaitQueueEntry};
+use super::{HoldId, Key, WaitQueueEntry, WaitedKeys};
 
 /// A blocked client.
 pub struct Waiter {
@@ -152,6 +152,8 @@ pub struct Waiters {
     /// Whether a waiter with [`Waiter::started_on_primary`] was added since the last call of
     /// [`Waiters::take_waiters_started_on_primary`].
     any_started_on_primary: bool,
+    /// The node's table, unless the shard runs outside a node.
+    pub published: Option<WaitedKeys>,
 }
 
 impl Waiters {
@@ -161,6 +163,9 @@ impl Waiters {
         self.retry_timers
             .extend(waiter.retry_at_ms.map(|retry| (retry, id)));
         self.any_started_on_primary |= waiter.started_on_primary;
+        if let Some(published) = &self.published {
+            published.add(id, &waiter.keys);
+        }
         self.by_id.insert(id, waiter);
     }
 
@@ -213,6 +218,9 @@ impl Waiters {
     pub fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.by_id.remove(&id)?;
         self.by_id.shrink_if_sparse();
+        if let Some(published) = &self.published {
+            published.remove(id, &waiter.keys);
+        }
         if let Some(deadline_ms) = waiter.deadline_ms {
             self.deadlines.remove(&(deadline_ms, id));
         }

@@ -15,6 +15,7 @@
 //! - `minority`: what a node without a quorum serves and rejects.
 //! - `broken_links`: links that lose large packets, block a port, or are slow.
 //! - `outages`: how long commands and pipelines wait for a quorum.
+//! - `abandoned`: writes whose clients have given up.
 //! - `log_lines`: diagnostic log messages for cluster events.
 //! - `recover`: forced recovery after nodes are permanently lost.
 //! - `reboots`: voting after a machine crash.
@@ -39,6 +40,7 @@
 //!
 //! Not covered here: power loss (see `failure::crash` and the simulation), and clusters that span machines.
 
+pub mod abandoned;
 mod access;
 pub mod appends;
 mod architecture;

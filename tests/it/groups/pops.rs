@@ -4,6 +4,24 @@ use super::{HIGH_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
 use crate::kit::{Cluster, Value, bulk, eventually, ok};
 
 #[test]
+fn a_write_that_waits_for_another_group_ends_with_its_client() {
+    let mut cluster = Cluster::on_loopback(2, &["--no-quorum-timeout", "60000"]);
+    bootstrap_groups(&mut cluster, 2, |_| "one".into());
+    let [near, far] = [0, 8192].map(|slot| group_nodes(&cluster, slot)[0]);
+    expect_replies(
+        &mut cluster.connect(near),
+        &[
+            ("CONFIG SET keyspace-scope cluster", "OK"),
+            ("RPUSH {a}jobs one", ":1"),
+        ],
+    );
+    cluster.kill(far);
+    crate::cluster::abandoned::check_abandoned_writes(&mut cluster, near, |cluster| {
+        cluster.start(far, &[])
+    });
+}
+
+#[test]
 fn pops_for_another_group_are_confirmed_or_undone_and_its_outage_is_reported_as_loading() {
     let mut cluster = Cluster::on_loopback(2, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());

@@ -22,6 +22,7 @@ use crate::command::cross_group::{
 use crate::command::{EXEC_ID, decode_queued_command, mutation};
 use crate::net::resp::{Error, Failure, Protocol, Token, is_null_reply, parse_int};
 use crate::node::groups::ForwardedCommandReply;
+use crate::node::order::abandoned::AbandonedRequests;
 use crate::rt;
 use crate::shard::{Caller, ForwardedCommand};
 
@@ -192,6 +193,9 @@ impl Coordinator<'_> {
         request: &[u8],
         slots: &[u16],
     ) -> Result<ForwardedCommandReply, Interruption> {
+        if self.transactions.forwarding.is_abandoned(&self.caller) {
+            return Ok(self.error(AbandonedRequests::refusal()));
+        }
         let owner_of = |slot| self.transactions.node.map().owner_of(slot);
         let (first, last) = slots
             .iter()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::LEADER_REQUEST_RETRY_MS;
+use crate::node::order::abandoned::AbandonedRequests;
 use crate::node::order::forward::{CallPipelining, ForwardCall, ForwardCallResult, Readiness};
 use crate::node::order::proxy::{Proxy, must_proxy};
 use crate::node::order::remote::{Outcome, RemoteReplies};
@@ -14,6 +15,11 @@ use crate::node::raft_status::{RaftRole, RaftStatus};
 use super::{Sequencer, SequencerState};
 
 impl Sequencer {
+    /// Keeps the abandoned writes from being proposed, forwarded or proxied.
+    pub fn abandon(&self, requests: AbandonedRequests) {
+        self.state.borrow_mut().queue.abandon(requests);
+    }
+
     pub fn set_call_pipelining(&self, pipelining: CallPipelining) {
         self.state.borrow_mut().forwarder.pipelining = pipelining;
     }

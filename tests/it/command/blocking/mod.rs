@@ -3,6 +3,7 @@
 mod cancellation;
 mod consumer_groups;
 mod ordering;
+mod pipelines;
 mod ready_keys;
 mod streams;
 mod unblocking;

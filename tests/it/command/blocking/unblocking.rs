@@ -185,13 +185,9 @@ fn writes_through_a_follower_unblock_the_same_clients_as_in_redis() {
 /// Redis serves a blocked client between any two commands. In quorate, the unblocked command is ordered in the Raft log
 /// after the rest of the pipeline that unblocked it.
 #[test]
-fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
+fn the_rest_of_a_pipeline_runs_before_a_client_that_an_error_unblocks() {
     let server = Server::start(&[]);
     let mut clients = [connect(&server), connect(&server)];
-    assert_eq!(
-        reply_after_write(&mut clients, BLOCKING_POPS[0], "RPUSH s 1; DEL s"),
-        format_reply(&Value::Nil)
-    );
     let reply = reply_after_write(&mut clients, BLOCKING_STREAM_READS[0], "SET s x; DEL s");
     assert!(reply.contains("NOGROUP"), "{reply}");
 }
