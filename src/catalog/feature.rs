@@ -117,6 +117,8 @@ pub enum Feature {
     UndoneScripts,
     /// A script gets the subscriber counts of channels that are not among its arguments.
     ComputedChannels,
+    /// `notify-keyspace-events` and `CLIENT PAUSE` hold for the whole cluster.
+    ClusterWideClients,
     /// Unless they are set, `keyspace-scope` is `cluster` and `ordered-pipelines` is `yes`.
     OneServerByDefault,
 }
@@ -178,6 +180,7 @@ impl Feature {
             | Feature::LoggedMessages
             | Feature::UndoneScripts
             | Feature::ComputedChannels
+            | Feature::ClusterWideClients
             | Feature::OneServerByDefault
             | Feature::NestedCustomCommands
             | Feature::OpenKeyRanges => FIFTH,

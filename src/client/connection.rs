@@ -178,6 +178,7 @@ pub struct Client {
     remote_in_flight: u32,
     /// See [`Client::hold_requests_until_answered`].
     holds_requests: bool,
+    holds_requests_until_idle: bool,
     /// Limits the reads in flight, ordered or remote.
     pub read_window: ReadWindow,
     /// Queries in flight for the versions of keys named in `WATCH`.
@@ -539,6 +540,7 @@ impl Client {
         } else {
             self.remote_in_flight -= 1;
             self.awaits_replicas &= self.remote_in_flight > 0;
+            self.holds_requests_until_idle &= self.remote_in_flight > 0;
         }
     }
 
@@ -828,6 +830,7 @@ impl Client {
         self.blocking.is_in_flight()
             || self.script.is_pending()
             || self.holds_requests
+            || self.holds_requests_until_idle
             || self.snapshot.is_some()
             || self.reply_slots.len() >= REPLIES_OUTSTANDING_MAX
             || self.held_bytes > OUTPUT_PAUSE_BYTES
@@ -836,6 +839,12 @@ impl Client {
     /// Admits no further request until the ordered ones in flight have their replies.
     pub fn hold_requests_until_answered(&mut self) {
         self.holds_requests = self.ordered_in_flight > 0;
+    }
+
+    /// The same for all requests in flight, after a command that changes how later ones run.
+    pub fn hold_requests_until_idle(&mut self) {
+        self.hold_requests_until_answered();
+        self.holds_requests_until_idle = self.remote_in_flight > 0;
     }
 
     /// Memory used by replies, the transaction, watched keys, subscriptions and tracking.

@@ -60,6 +60,10 @@ pub trait Host: Listener {
     /// [generation](Catalog::generation), and when a restore begins.
     fn on_new_generation(&mut self, _at: ChangeOrigin, _after: &Catalog) {}
 
+    /// Called before commands run under a catalog that may have changed, so that its settings apply from that log
+    /// position on.
+    fn follow_settings(&mut self, _catalog: &Catalog) {}
+
     /// Sends a message to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 

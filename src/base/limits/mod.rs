@@ -37,6 +37,7 @@
 mod apply;
 mod archive;
 mod bloom;
+mod clients;
 mod cores;
 mod descriptors;
 mod disk;
@@ -61,6 +62,7 @@ mod users;
 pub use apply::*;
 pub use archive::*;
 pub use bloom::*;
+pub use clients::*;
 pub use cores::*;
 pub use descriptors::*;
 pub use disk::*;
