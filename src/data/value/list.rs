@@ -16,6 +16,7 @@ use super::field::{put_count, put_field};
 use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, View, ViewMut};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
+use super::recording;
 use super::type_tag::TYPE_LIST;
 use super::undo::{self, Edit};
 use super::{Relocator, Text, Value, ValueVariant};
@@ -160,7 +161,7 @@ impl List {
     /// O(n).
     pub fn remove_equal(&mut self, bytes: &[u8], limit: usize, backward: bool) -> usize {
         let from = if backward { End::Back } else { End::Front };
-        let is_recorded = undo::is_recorded(self);
+        let is_recorded = recording::is_recorded(self);
         match self.0.view_mut() {
             ViewMut::Packed(block) if is_recorded => {
                 reversal::remove_equal(block, 0, (bytes, limit, from))

@@ -40,6 +40,7 @@ mod parts;
 mod patch;
 mod patch_reader;
 mod receipt;
+mod recording;
 mod sample;
 mod score_tree;
 mod serialize;

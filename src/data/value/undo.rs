@@ -10,13 +10,15 @@
 //! - An edit takes time and memory in proportion to what its method removes or overwrites.
 //! - The undo goes through the containers' own methods, so a running checkpoint or slot move sees it as another change.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
 use crate::base::limits::UNDO_COPIED_STRING_BYTES_MAX;
 
+use super::bloom::BloomEdit;
 use super::packed::elements::End;
+use super::recording::{self, is_recorded, is_recording};
 use super::stream::StreamEdit;
-use super::{BloomOutline, Text, Value, ValueRef};
+use super::{Text, Value, ValueRef};
 
 /// What one change has overwritten.
 #[derive(Debug)]
@@ -25,9 +27,7 @@ pub enum Edit {
     Flags(u8),
     /// The header of a string.
     Len(usize),
-    /// The header of a Bloom filter.
-    Outline(BloomOutline),
-    /// The bytes of a string or a Bloom filter from a position on.
+    /// The bytes of a string from a position on.
     Bytes(usize, Text),
     /// A member of a set or a field of a hash; `None` if it was absent.
     Member(Text, Option<MemberState>),
@@ -42,6 +42,7 @@ pub enum Edit {
         removed: Vec<u8>,
     },
     Stream(StreamEdit),
+    Bloom(BloomEdit),
 }
 
 #[derive(Debug)]
@@ -67,7 +68,7 @@ impl Edit {
     pub fn bytes(&self) -> usize {
         size_of::<Edit>()
             + match self {
-                Edit::Flags(_) | Edit::Len(_) | Edit::Outline(_) | Edit::Pushed(_) => 0,
+                Edit::Flags(_) | Edit::Len(_) | Edit::Pushed(_) => 0,
                 Edit::Member(name, Some(state)) => name.heap_bytes() + state.value.heap_bytes(),
                 Edit::Bytes(_, text)
                 | Edit::Member(text, None)
@@ -75,13 +76,13 @@ impl Edit {
                 | Edit::Popped(_, text) => text.heap_bytes(),
                 Edit::Splice { removed, .. } => removed.capacity(),
                 Edit::Stream(edit) => edit.heap_bytes(),
+                Edit::Bloom(edit) => edit.heap_bytes(),
             }
     }
 }
 
 thread_local! {
-    /// The address of the value whose changes are recorded, or 0.
-    static RECORDED_ADDRESS: Cell<usize> = const { Cell::new(0) };
+    /// Streams and Bloom filters have buffers of their own.
     static EDITS: RefCell<Vec<Edit>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -95,26 +96,18 @@ impl Recording {
     /// # Panics
     /// Another value is being recorded.
     pub fn start<V>(value: &V, edits: Vec<Edit>) -> Recording {
-        let other = RECORDED_ADDRESS.replace(std::ptr::from_ref(value).addr());
-        assert_eq!(other, 0, "two values are recorded at once");
+        recording::start(value);
         EDITS.set(edits);
         Recording(())
     }
 
     pub fn finish(self) -> Vec<Edit> {
-        RECORDED_ADDRESS.set(0);
-        EDITS.take()
+        recording::stop();
+        let mut edits = EDITS.take();
+        StreamEdit::drain(|edit| edits.push(Edit::Stream(edit)));
+        BloomEdit::drain(|edit| edits.push(Edit::Bloom(edit)));
+        edits
     }
-}
-
-#[inline]
-pub(super) fn is_recorded<V>(value: &V) -> bool {
-    RECORDED_ADDRESS.get() == std::ptr::from_ref(value).addr()
-}
-
-#[inline]
-pub(super) fn is_recording() -> bool {
-    RECORDED_ADDRESS.get() != 0
 }
 
 /// Appends an edit if `value` is being recorded.
@@ -125,8 +118,7 @@ pub(super) fn record<V>(value: &V, edit: impl FnOnce(&V) -> Edit) {
     }
 }
 
-/// Like [`record`], for a part of a value, such as a consumer group. Commands change no part of a value other than the
-/// one that they have borrowed from the keyspace.
+/// Like [`record`], for a node of the recorded list.
 #[inline]
 pub(super) fn record_part(edit: impl FnOnce() -> Edit) {
     if is_recording() {
@@ -151,8 +143,8 @@ pub fn header(value: ValueRef<'_>) -> Option<Edit> {
         ValueRef::Set(set) => set.undo_header(),
         ValueRef::Hash(hash) => hash.undo_header(),
         ValueRef::SortedSet(set) => set.undo_header(),
-        ValueRef::Stream(stream) => Some(stream.undo_header()),
-        ValueRef::Bloom(filter) => Some(Edit::Outline(filter.outline().clone())),
+        ValueRef::Stream(stream) => Some(Edit::Stream(stream.undo_header())),
+        ValueRef::Bloom(filter) => Some(Edit::Bloom(BloomEdit::Outline(filter.outline().clone()))),
         ValueRef::Json(_) | ValueRef::Custom(_) => None,
     }
 }
@@ -177,8 +169,14 @@ impl Value {
             Value::Set(set) => edits.for_each(|edit| set.undo(edit)),
             Value::Hash(hash) => edits.for_each(|edit| hash.undo(edit)),
             Value::SortedSet(set) => edits.for_each(|edit| set.undo(edit)),
-            Value::Stream(stream) => stream.undo(edits),
-            Value::Bloom(filter) => edits.for_each(|edit| filter.undo(edit)),
+            Value::Stream(stream) => stream.undo(edits.map(|edit| match edit {
+                Edit::Stream(edit) => edit,
+                _ => mismatch(),
+            })),
+            Value::Bloom(filter) => edits.for_each(|edit| match edit {
+                Edit::Bloom(edit) => filter.undo(edit),
+                _ => mismatch(),
+            }),
             Value::Json(_) | Value::Custom(_) => mismatch(),
         }
     }

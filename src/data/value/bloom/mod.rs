@@ -11,6 +11,7 @@
 
 mod outline;
 mod patch;
+mod reversal;
 #[cfg(test)]
 mod tests;
 
@@ -25,11 +26,12 @@ use crate::rt::memory::round_up_to_size_class;
 
 use super::field::{DeserializeError, put_count, put_field};
 use super::parts::{Indivisible, Sequence, ValueSnapshot};
+use super::recording::is_recorded;
 use super::type_tag::TYPE_BLOOM;
-use super::undo::{self, Edit};
-use super::{Relocator, Text, Value, ValueVariant};
+use super::{Relocator, Value, ValueVariant};
 
 pub use outline::{BloomLayer, BloomOutline, BloomParameters, GrowthError};
+pub use reversal::BloomEdit;
 
 const HASH_SEED: u64 = 0xC6A4_A793_5BD1_E995;
 
@@ -169,12 +171,11 @@ impl Bloom {
             self.outline.layers.push(layer);
         }
         let index = self.outline.layers.len() - 1;
-        if undo::is_recorded(self) {
+        if is_recorded(self) {
             let layer = &self.outline.layers[index];
             let start = self.bitmap_bytes - layer.bytes();
             for (offset, _) in hash.probes(layer) {
-                let old = Text::from_bytes(&self.bitmaps[index][offset..=offset]);
-                undo::record_part(|| Edit::Bytes(start + offset, old));
+                reversal::record(BloomEdit::Byte(start + offset, self.bitmaps[index][offset]));
             }
         }
         let layer = &mut self.outline.layers[index];
@@ -208,11 +209,11 @@ impl Bloom {
         if positions.end > self.bitmap_bytes {
             return Err(DeserializeError("bytes past the end of a Bloom filter"));
         }
-        undo::record(self, |filter| {
+        if is_recorded(self) {
             let mut old = Vec::new();
-            copy_bytes(&filter.bitmaps, positions.clone(), &mut old);
-            Edit::Bytes(position, Text::from_bytes(&old))
-        });
+            copy_bytes(&self.bitmaps, positions.clone(), &mut old);
+            reversal::record(BloomEdit::Bytes(position, old));
+        }
         let spans = self.outline.spans(positions.clone());
         self.bitmaps.update([positions], |bitmaps| {
             for (index, range) in spans {
@@ -222,28 +223,6 @@ impl Bloom {
             }
         });
         Ok(())
-    }
-
-    pub(super) fn undo(&mut self, edit: Edit) {
-        match edit {
-            Edit::Bytes(position, old) => {
-                let written = self.write_at(position, &old.as_bytes());
-                written.expect("layers are removed last");
-            }
-            Edit::Outline(outline) if outline.layers.len() == self.bitmaps.len() => {
-                self.outline = outline
-            }
-            // Checkpoints and moves rely on layers only being appended, so this makes another filter.
-            Edit::Outline(outline) => {
-                let mut filter = Bloom::default();
-                for bitmap in &self.bitmaps[..outline.layers.len()] {
-                    filter.push_bitmap(bitmap.clone());
-                }
-                filter.outline = outline;
-                *self = filter;
-            }
-            _ => undo::mismatch(),
-        }
     }
 
     /// Appends the serialized form up to the bitmaps.

@@ -12,10 +12,10 @@ use std::ops::Range;
 
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, ValueSnapshot};
-use crate::data::value::{Text, undo};
+use crate::data::value::recording::is_recording;
 
 use super::id_map::{IdMap, Record};
-use super::{StreamEdit, StreamId, StreamRules};
+use super::{StreamEdit, StreamId, StreamRules, reversal};
 
 /// The serialized form of `None`, for a group's `entries_read` and a consumer's `active_ms`.
 const NONE_SENTINEL: u64 = u64::MAX;
@@ -143,9 +143,9 @@ pub struct ConsumerGroup {
 #[derive(Debug)]
 pub enum GroupEdit {
     /// The delivery time or release number, the delivery count, and the consumer unless the entry was released.
-    Pending(StreamId, Option<(u64, u64, Option<Text>)>),
+    Pending(StreamId, Option<(u64, u64, Option<Box<[u8]>>)>),
     /// The seen time and the active time.
-    Consumer(Text, Option<(u64, Option<u64>)>),
+    Consumer(Box<[u8]>, Option<(u64, Option<u64>)>),
 }
 
 impl ConsumerGroup {
@@ -267,7 +267,7 @@ impl ConsumerGroup {
     /// consumer.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let position = self.search_consumer_name(name).ok()?;
-        if undo::is_recording() {
+        if is_recording() {
             let pending = self.consumer(name)?.pending.iter();
             pending.for_each(|id| self.record_pending(id));
             self.record_consumer(name);
@@ -316,7 +316,7 @@ impl ConsumerGroup {
 
     /// Removes a pending entry. Returns whether it was pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
-        if undo::is_recording() && self.pending.get(id).is_some() {
+        if is_recording() && self.pending.get(id).is_some() {
             self.record_pending(id);
         }
         let Some(stored) = self.pending.remove(id) else {
@@ -328,24 +328,24 @@ impl ConsumerGroup {
 
     #[inline]
     fn record_pending(&self, id: StreamId) {
-        undo::record_part(|| {
+        reversal::record_part(|| {
             let before = self.pending.get(id).map(|stored| {
                 let consumer = self.consumer_by_number(stored.consumer);
                 (
                     stored.delivery_time_or_release_seq,
                     self.to_pending_entry(stored).delivery_count,
-                    consumer.map(|consumer| Text::from_bytes(&consumer.name)),
+                    consumer.map(|consumer| consumer.name.clone()),
                 )
             });
-            StreamEdit::InGroup(GroupEdit::Pending(id, before)).into()
+            StreamEdit::InGroup(GroupEdit::Pending(id, before))
         });
     }
 
     #[inline]
     fn record_consumer(&self, name: &[u8]) {
-        undo::record_part(|| {
+        reversal::record_part(|| {
             let times = self.consumer(name).map(|one| (one.seen_ms, one.active_ms));
-            StreamEdit::InGroup(GroupEdit::Consumer(Text::from_bytes(name), times)).into()
+            StreamEdit::InGroup(GroupEdit::Consumer(name.into(), times))
         });
     }
 
@@ -353,13 +353,13 @@ impl ConsumerGroup {
         match edit {
             GroupEdit::Pending(id, None) => drop(self.acknowledge(id)),
             GroupEdit::Pending(id, Some((time_or_seq, deliveries, consumer))) => {
-                let number = consumer.map(|name| self.get_or_add_consumer(&name.as_bytes(), 0));
+                let number = consumer.map(|name| self.get_or_add_consumer(&name, 0));
                 self.upsert_pending(id, time_or_seq, deliveries, number.unwrap_or(NO_CONSUMER));
             }
-            GroupEdit::Consumer(name, None) => drop(self.remove_consumer(&name.as_bytes())),
+            GroupEdit::Consumer(name, None) => drop(self.remove_consumer(&name)),
             GroupEdit::Consumer(name, Some((seen_ms, active_ms))) => {
-                self.touch_consumer(&name.as_bytes(), seen_ms);
-                self.set_active_time(&name.as_bytes(), active_ms);
+                self.touch_consumer(&name, seen_ms);
+                self.set_active_time(&name, active_ms);
             }
         }
     }

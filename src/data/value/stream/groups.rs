@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::group::{ConsumerGroup, PendingEntry};
-use super::{IdempotencyState, Stream, StreamEdit, StreamId, undo};
+use super::{IdempotencyState, Stream, StreamEdit, StreamId, reversal};
 
 /// How many pending entries `claim_oldest` examines per entry requested, since some may have been deleted from the
 /// stream.
@@ -73,7 +73,7 @@ impl Stream {
         self.remove_group(name);
         self.group_bytes += group_memory_bytes(name, &group);
         self.groups.insert(name.into(), group);
-        undo::record(self, |_| StreamEdit::Group(name.into(), None).into());
+        reversal::record(self, |_| StreamEdit::Group(name.into(), None));
     }
 
     /// Returns whether the group existed.
@@ -82,9 +82,7 @@ impl Stream {
             return false;
         };
         self.group_bytes -= group_memory_bytes(name, &group);
-        undo::record(self, |_| {
-            StreamEdit::Group(name.into(), Some(group.into())).into()
-        });
+        reversal::record(self, |_| StreamEdit::Group(name.into(), Some(group.into())));
         true
     }
 
@@ -98,7 +96,7 @@ impl Stream {
         self.group_bytes -= group_memory_bytes(name, group);
         let (last_id, entries_read) = (group.last_id, group.entries_read);
         let result = change(group);
-        undo::record_part(|| StreamEdit::group_changed(name, last_id, entries_read));
+        reversal::record_part(|| StreamEdit::group_changed(name, last_id, entries_read));
         self.group_bytes += group_memory_bytes(name, group);
         Some(result)
     }
@@ -189,7 +187,7 @@ impl Stream {
         for (name, group) in &mut self.groups {
             self.group_bytes -= group_memory_bytes(name, group);
             if group.acknowledge(id) {
-                undo::record_part(|| {
+                reversal::record_part(|| {
                     StreamEdit::group_changed(name, group.last_id, group.entries_read)
                 });
             }

@@ -19,7 +19,7 @@ use crate::data::value::encoding::IdempotencyWindow;
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, NameMap, ValueSnapshot};
 
-use super::{StreamEdit, StreamId, undo};
+use super::{StreamEdit, StreamId, reversal};
 
 /// The estimated memory per tracked message, excluding its iid.
 const MESSAGE_OVERHEAD_BYTES: usize = 112;
@@ -108,7 +108,7 @@ impl IdempotencyState {
                 ..IdempotencyState::new(window)
             };
             let old = std::mem::replace(self, empty);
-            undo::record_part(|| StreamEdit::Idempotency(old.into()).into());
+            reversal::record_part(|| StreamEdit::Idempotency(old.into()));
         }
     }
 
@@ -142,10 +142,10 @@ impl IdempotencyState {
         let (name, mut producer) = self.take_producer(producer);
         let iid: Arc<[u8]> = iid.into();
         let known = producer.entry_ids_by_iid.insert(iid.clone(), id);
-        undo::record_part(|| {
+        reversal::record_part(|| {
             let position = || producer.queue.iter().position(|(other, _)| *other == iid);
             let before = known.and_then(|id| Some((position()?, id)));
-            StreamEdit::Message(name.clone(), MessageEdit::Added(before)).into()
+            StreamEdit::Message(name.clone(), MessageEdit::Added(before))
         });
         if known.is_some() {
             producer.queue.retain(|(other, _)| *other != iid);
@@ -223,8 +223,8 @@ impl IdempotencyState {
     fn drop_oldest_message(&mut self, name: &Arc<[u8]>, producer: &mut Producer) {
         if let Some((iid, id)) = producer.queue.pop_front() {
             self.forget_message(producer, &iid);
-            undo::record_part(|| {
-                StreamEdit::Message(name.clone(), MessageEdit::Dropped(iid, id)).into()
+            reversal::record_part(|| {
+                StreamEdit::Message(name.clone(), MessageEdit::Dropped(iid, id))
             });
         }
     }

@@ -34,7 +34,7 @@ use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
 use super::parts::{Indivisible, Pages, ValueSnapshot};
-use super::{Relocator, Value, ValueVariant, undo};
+use super::{Relocator, Value, ValueVariant};
 
 use super::varint::encoded_string_len;
 use block::Block;
@@ -153,8 +153,8 @@ impl Stream {
             self.start_new_block(id, limits);
         }
         let last = self.blocks.len() - 1;
-        undo::record(self, |stream| {
-            StreamEdit::Appended(stream.blocks[last].end()).into()
+        reversal::record(self, |stream| {
+            StreamEdit::Appended(stream.blocks[last].end())
         });
         self.update_block_unrecorded(last, |block| block.push(id, fields));
         self.len += 1;
@@ -173,7 +173,7 @@ impl Stream {
             self.update_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
-        undo::record(self, |_| StreamEdit::BlockAdded.into());
+        reversal::record(self, |_| StreamEdit::BlockAdded);
     }
 
     /// Whether an entry with this id exists. O(log n + entries of a block).
@@ -244,8 +244,8 @@ impl Stream {
 
     /// Applies `change` to a block and updates `entry_bytes`.
     fn update_block<R>(&mut self, block_index: usize, change: impl FnOnce(&mut Block) -> R) -> R {
-        undo::record(self, |stream| {
-            StreamEdit::BlockChanged(block_index, stream.blocks[block_index].clone()).into()
+        reversal::record(self, |stream| {
+            StreamEdit::BlockChanged(block_index, stream.blocks[block_index].clone())
         });
         self.update_block_unrecorded(block_index, change)
     }
@@ -269,8 +269,8 @@ impl Stream {
         if block.live_count == 0 {
             self.entry_bytes -= block.byte_len();
             let removed = self.blocks.remove(block_index);
-            undo::record(self, |_| {
-                StreamEdit::BlocksRemoved(block_index, Vec::from_iter(removed)).into()
+            reversal::record(self, |_| {
+                StreamEdit::BlocksRemoved(block_index, Vec::from_iter(removed))
             });
         } else if block.is_sparse() && block_index + 1 < self.blocks.len() {
             // The last block keeps its deleted entries, since they count towards the block's entry and size limits.

@@ -1,9 +1,9 @@
 //! Records and undoes the changes of a stream; see `value/undo.rs`.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
-use crate::data::value::Text;
-use crate::data::value::undo::{self, Edit};
+use crate::data::value::recording::{is_recorded, is_recording};
 
 use super::block::{Block, BlockEnd};
 use super::group::GroupEdit;
@@ -23,7 +23,7 @@ pub enum StreamEdit {
     Group(Box<[u8]>, Option<Box<ConsumerGroup>>),
     /// Follows the [`StreamEdit::InGroup`] edits of one change, and names their group.
     GroupChanged {
-        name: Text,
+        name: Box<[u8]>,
         last_id: StreamId,
         entries_read: Option<u64>,
     },
@@ -44,19 +44,47 @@ pub struct Counters {
     message_counts: Option<(u64, u64)>,
 }
 
-impl From<StreamEdit> for Edit {
-    fn from(edit: StreamEdit) -> Edit {
-        Edit::Stream(edit)
+thread_local! {
+    static EDITS: RefCell<Vec<StreamEdit>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Appends an edit if `stream` is being recorded.
+#[inline]
+pub(super) fn record(stream: &Stream, edit: impl FnOnce(&Stream) -> StreamEdit) {
+    if is_recorded(stream) {
+        push(edit(stream));
     }
 }
 
+/// Like [`record`], for a part of a stream.
+#[inline]
+pub(super) fn record_part(edit: impl FnOnce() -> StreamEdit) {
+    if is_recording() {
+        push(edit());
+    }
+}
+
+#[inline(never)]
+fn push(edit: StreamEdit) {
+    EDITS.with_borrow_mut(|edits| edits.push(edit));
+}
+
 impl StreamEdit {
-    pub(super) fn group_changed(name: &[u8], last_id: StreamId, entries_read: Option<u64>) -> Edit {
-        Edit::Stream(StreamEdit::GroupChanged {
-            name: Text::from_bytes(name),
+    /// Passes on the edits that this thread has recorded, oldest first.
+    pub fn drain(keep: impl FnMut(StreamEdit)) {
+        EDITS.take().into_iter().for_each(keep);
+    }
+
+    pub(super) fn group_changed(
+        name: &[u8],
+        last_id: StreamId,
+        entries_read: Option<u64>,
+    ) -> StreamEdit {
+        StreamEdit::GroupChanged {
+            name: name.into(),
             last_id,
             entries_read,
-        })
+        }
     }
 
     /// An estimate, which leaves out names.
@@ -72,24 +100,20 @@ impl StreamEdit {
 }
 
 impl Stream {
-    /// See [`undo::header`].
-    pub(in crate::data::value) fn undo_header(&self) -> Edit {
+    pub(in crate::data::value) fn undo_header(&self) -> StreamEdit {
         let counts = |state: &IdempotencyState| (state.added_count, state.duplicate_count);
-        Edit::Stream(StreamEdit::Counters(Counters {
+        StreamEdit::Counters(Counters {
             len: self.len,
             last_id: self.last_id,
             max_deleted_id: self.max_deleted_id,
             entries_added: self.entries_added,
             message_counts: self.idempotency().map(counts),
-        }))
+        })
     }
 
-    pub(in crate::data::value) fn undo(&mut self, edits: impl Iterator<Item = Edit>) {
-        let mut changed_group = Text::from_bytes(b"");
+    pub(in crate::data::value) fn undo(&mut self, edits: impl Iterator<Item = StreamEdit>) {
+        let mut changed_group = Box::<[u8]>::default();
         for edit in edits {
-            let Edit::Stream(edit) = edit else {
-                undo::mismatch()
-            };
             let last = self.blocks.len().wrapping_sub(1);
             match edit {
                 StreamEdit::Counters(counters) => self.restore_counters(counters),
@@ -127,8 +151,8 @@ impl Stream {
         }
     }
 
-    fn undo_in_group(&mut self, name: &Text, undo: impl FnOnce(&mut ConsumerGroup)) {
-        let found = self.update_group(&name.as_bytes(), undo);
+    fn undo_in_group(&mut self, name: &[u8], undo: impl FnOnce(&mut ConsumerGroup)) {
+        let found = self.update_group(name, undo);
         found.expect("a changed group exists");
     }
 

@@ -1,7 +1,7 @@
 //! Trimming: removes a stream's oldest entries.
 
 use super::block::Block;
-use super::{Stream, StreamEdit, StreamId, undo};
+use super::{Stream, StreamEdit, StreamId, reversal};
 
 #[derive(Debug, Clone, Copy)]
 pub enum TrimThreshold {
@@ -187,9 +187,9 @@ impl Stream {
             self.entry_bytes -= block.byte_len();
         }
         if plan.leading_blocks > 0 {
-            undo::record(self, |stream| {
+            reversal::record(self, |stream| {
                 let removed = stream.blocks.range(..plan.leading_blocks).cloned();
-                StreamEdit::BlocksRemoved(0, removed.collect()).into()
+                StreamEdit::BlocksRemoved(0, removed.collect())
             });
         }
         self.blocks.remove_range(0..plan.leading_blocks);
