@@ -6,8 +6,8 @@ use crate::catalog::version;
 use crate::command::Rng;
 use crate::data::keyspace::{Keyspace, SnapshotProgress};
 use crate::data::value::PartJoiner;
+use crate::rt::test_rng::scaled_rounds;
 
-use super::fuzz::round_count;
 use super::grammar::{
     BLOOM_TEMPLATES, COLLECTION_TEMPLATES, CONSUMER_GROUP_TEMPLATES,
     FIELD_EXPIRY_AND_CLAIM_TEMPLATES, GEO_TEMPLATES, HYPERLOGLOG_TEMPLATES, JSON_TEMPLATES,
@@ -254,7 +254,7 @@ fn a_stopped_script_leaves_no_trace_and_a_finished_one_its_usual_effects() {
         &producers,
         COLLECTION_TEMPLATES,
     ];
-    for seed in 0..round_count() {
+    for seed in 0..scaled_rounds(70) {
         check_random_scripts(seed, grammars[seed as usize % grammars.len()]);
     }
 }

@@ -221,6 +221,8 @@ pub struct Transaction {
 pub enum ExecPhase {
     #[default]
     Queueing,
+    /// An early command must be retried, or one has subscribed the connection, whose messages must wait for the reply.
+    BeforeKeyCommands,
     /// `EXEC` was received, and the key commands are in flight.
     KeyCommandsInFlight,
     /// The encoded reply of the key commands has arrived.

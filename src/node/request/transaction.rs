@@ -117,7 +117,7 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
         }
         flow
     }),
-    // Logging in is rejected: key commands run before `AUTH` or `HELLO` would, so they would run as the old user.
+    // Logging in is rejected: the queued commands were admitted and encoded for the old user.
     ("auth", reject_in_multi),
     ("hello", |engine, client, request| {
         let logs_in = (2..request.args.len()).any(|index| request.args.is(index, "auth"));
@@ -137,8 +137,7 @@ pub(super) const MULTI_HANDLERS: SessionHandlers = &[
     }),
 ];
 
-/// Rejects a connection command that is meant to affect the commands queued after it. It could not affect the key
-/// commands, because those run first.
+/// Rejects a connection command that is meant to affect how the commands after it are admitted.
 fn reject_in_multi(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     engine.refuse(client, NOT_ALLOWED)
 }
@@ -259,7 +258,12 @@ impl Engine {
             if !run_early_commands(self, client, id) {
                 return Flow::Retry;
             }
-        } else if client.session.is_exec_in_progress() {
+        } else if transaction.is_some_and(|one| {
+            !matches!(
+                one.phase,
+                ExecPhase::Queueing | ExecPhase::BeforeKeyCommands
+            )
+        }) {
             return self.run_unlogged_commands(client, id);
         }
         // Wait for the key versions that WATCH requested.

@@ -7,7 +7,7 @@
 
 use crate::base::metrics;
 use crate::client::{Client, Flow, Request};
-use crate::command::session::{ExecPhase, Transaction};
+use crate::command::session::{ExecPhase, Role, Transaction};
 use crate::command::{ERROR_REPLY_ID, Group, Route, Spec, configure, decode_queued_command};
 use crate::features::pubsub::{SubscriptionKind, may_match_keyspace_notifications};
 use crate::net::resp::{Args, Error};
@@ -92,7 +92,7 @@ fn sets_key_command_setting(engine: &Engine, args: Args<'_>) -> bool {
 /// Whether a node or connection command changes nothing.
 fn only_reads(spec: &Spec, conflict: Conflict) -> bool {
     let container = spec.name.split('|').next().unwrap_or_default();
-    conflict == Conflict::Writes
+    conflict == Conflict::Writes && !spec.name.ends_with("subscribe")
         || matches!(container, "command" | "pubsub")
         || matches!(
             spec.name,
@@ -186,9 +186,8 @@ pub(super) fn select_early_commands(
         )))
     };
     for &(position, spec, conflict) in early {
-        // A subscriber in RESP2 could not go on with its `EXEC`.
-        if spec.name.ends_with("subscribe") || spec.route != Route::Session {
-            return refuse(last, "before these commands");
+        if spec.route != Route::Session {
+            return refuse(last, "after a command on an eventual database");
         }
         if key_commands.has_before(conflict, position) {
             return refuse(spec, "between commands on keys");
@@ -217,7 +216,10 @@ pub(super) fn run_early_commands(engine: &mut Engine, client: &mut Client, id: u
             transaction.early_positions.start += 1;
         }
         if transaction.early_positions.is_empty() {
-            client.flush_deferred_pushes();
+            match client.session.role {
+                Role::Subscriber => transaction.phase = ExecPhase::BeforeKeyCommands,
+                _ => client.flush_deferred_pushes(),
+            }
             return true;
         }
         let position = transaction.early_positions.start;
@@ -238,7 +240,7 @@ pub(super) fn run_early_commands(engine: &mut Engine, client: &mut Client, id: u
             keep_reply_for_exec(client, output_len);
         } else if let Some(transaction) = &mut client.session.transaction {
             transaction.queued_commands[position] = queued;
-            transaction.phase = ExecPhase::SessionCommands(Vec::new(), 0);
+            transaction.phase = ExecPhase::BeforeKeyCommands;
             return false;
         }
     }

@@ -284,7 +284,7 @@ fn custom_values_move_between_groups_and_a_copy_that_differs_is_kept() {
 /// A command run through the embedding API has no client session, but must still wait while the other cores count their
 /// subscribers, so that `PUBLISH` returns the total.
 #[test]
-fn an_embedded_eval_publishes_to_subscribers_on_all_cores() {
+fn an_embedded_eval_or_transaction_publishes_to_subscribers_on_all_cores() {
     register_custom_commands();
     let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
     let builder = Node::builder().dir(folder.path()).cores(4).port(port);
@@ -297,8 +297,28 @@ fn an_embedded_eval_publishes_to_subscribers_on_all_cores() {
     let publish = "return redis.call('publish', KEYS[1], 'm')";
     let receivers = node.execute(["EVAL", publish, "1", "news"]).wait();
     assert_eq!(receivers, Ok(Reply::Int(6)));
+    let computed = "return redis.call('publish', KEYS[1] .. 's', 'm')";
+    let receivers = node.execute(["EVAL", computed, "1", "new"]).wait();
+    assert_eq!(receivers, Ok(Reply::Int(6)));
+    let lines = [
+        "MULTI",
+        "INFO keyspace",
+        "SET k v",
+        "PUBLISH news m",
+        "EXEC",
+    ];
+    let replies = node
+        .session()
+        .execute_all(lines.map(|line| line.split(' ')))
+        .wait();
+    let Ok(Reply::Array(replies)) = &replies[4] else {
+        panic!("{replies:?}");
+    };
+    assert_eq!(replies[2], Reply::Int(6));
     for subscriber in &mut subscribers {
-        assert_eq!(subscriber.reply().elements()[2], bulk("m"));
+        for _ in 0..3 {
+            assert_eq!(subscriber.reply().elements()[2], bulk("m"));
+        }
     }
 }
 

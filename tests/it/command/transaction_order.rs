@@ -139,6 +139,25 @@ fn a_message_is_published_exactly_if_its_transaction_runs() {
 }
 
 #[test]
+fn below_cluster_version_5_a_message_follows_the_writes_without_the_log() {
+    let server = Server::start(&["--cluster-version-max", "4"]);
+    let mut subscriber = subscribed(connect(&server), "SUBSCRIBE news");
+    let mut client = connect(&server);
+    assert_eq!(
+        format_reply(&exec(&mut client, &["PUBLISH news x", "INCR n"])),
+        "[:1 :1]"
+    );
+    assert_eq!(next_payload(&mut subscriber), "x");
+    let once = [
+        "MULTI",
+        "INCR n",
+        "PUBLISH news y",
+        "WITH ONCE receipt 60000 EXEC",
+    ];
+    assert!(client.pipeline(&once).unwrap()[3].is_error("EXECABORT"));
+}
+
+#[test]
 fn a_node_command_runs_before_the_commands_on_keys_that_depend_on_it() {
     for_each_core_count(|server| {
         let mut client = connect(&server);
@@ -188,7 +207,10 @@ fn a_transaction_that_cannot_keep_its_order_is_discarded_whole() {
     for (watch, lines) in [
         ("PING", &["SET a 1", "INFO keyspace", "SET b 1"][..]),
         ("PING", &["GET a", setting, "SET b 1"]),
-        ("PING", &["SUBSCRIBE news", "SET a 1", "PUBLISH news x"]),
+        (
+            "PING",
+            &["SET a 1", "PUBLISH c x", "SUBSCRIBE c", "PUBLISH c y"],
+        ),
         ("WATCH a", &[setting, "SET b 1"]),
     ] {
         client.run(watch);

@@ -186,7 +186,7 @@ fn ports_and_database_count_cannot_be_changed_and_client_buffers_have_default_li
 }
 
 #[test]
-fn a_transaction_rejects_auth_and_applies_config_set_after_its_key_commands() {
+fn a_transaction_rejects_auth_and_applies_config_set_to_its_later_commands() {
     let server = Server::start(&[]);
     let mut client = server.client();
     client.send("MULTI\r\nAUTH default x\r\nEXEC\r\n");
@@ -198,7 +198,7 @@ fn a_transaction_rejects_auth_and_applies_config_set_after_its_key_commands() {
     client.send("MULTI\r\nCONFIG SET set-max-intset-entries 0\r\nSADD s 1\r\nEXEC\r\n");
     assert_eq!(format_reply(&client.replies(4)[3]), "[OK :1]");
     client.run("SADD later 1");
-    assert_eq!(client.run("OBJECT ENCODING s"), bulk("intset"));
+    assert_eq!(client.run("OBJECT ENCODING s"), bulk("listpack"));
     assert_eq!(client.run("OBJECT ENCODING later"), bulk("listpack"));
 }
 
