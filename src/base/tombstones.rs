@@ -2,8 +2,7 @@
 //! absent key was created and deleted again.
 //!
 //! Deletions are tracked by hash slot because a key's slot is the same on all replicas, regardless of shard count and
-//! hash table seed. Deleting one key may abort a transaction that watches another, absent key of the same slot, but it
-//! does so on every replica.
+//! hash table seed. `data/keyspace/deleted_keys.rs` tells which of a slot's keys were deleted.
 
 use std::sync::Arc;
 
@@ -21,14 +20,20 @@ pub fn expired_version(version: u64) -> u64 {
     version | EXPIRED_BIT
 }
 
-/// The later of two deletion versions. A version with `EXPIRED_BIT` sorts directly after the same version without it,
+/// The version of the write that a deletion version refers to.
+pub fn write_version(deletion: u64) -> u64 {
+    deletion & !EXPIRED_BIT
+}
+
+/// The sort key of a deletion version. A version with `EXPIRED_BIT` sorts directly after the same version without it,
 /// which is the key's last write.
+pub fn deletion_order(version: u64) -> u64 {
+    version.rotate_left(1)
+}
+
+/// The later of two deletion versions.
 pub fn later_version(a: u64, b: u64) -> u64 {
-    if a.rotate_left(1) < b.rotate_left(1) {
-        b
-    } else {
-        a
-    }
+    std::cmp::max_by_key(a, b, |version| deletion_order(*version))
 }
 
 /// The tombstones of 256 consecutive hash slots.

@@ -63,6 +63,7 @@ pub mod standalone;
 mod transactions;
 mod users;
 pub mod version;
+mod watch;
 
 #[cfg(test)]
 mod tests;

@@ -115,9 +115,11 @@ impl Context<'_> {
     /// Like [`Context::write_handle`], for database `db`.
     #[inline]
     pub fn write_handle_of(&mut self, db: usize) -> WriteHandle<'_> {
+        let lists_deleted_keys = self.catalog.lists_deleted_keys();
         let database = self.dataset.keyspace.db_mut(db);
         WriteHandle::new(database, self.sink, db, self.expiry_cutoff_ms, self.version)
             .with_legacy_versions(self.is_legacy)
+            .with_deleted_keys(lists_deleted_keys)
     }
 
     /// Whether the command was replicated from the Redis server named in `REPLICAOF`.

@@ -266,7 +266,9 @@ pub(super) fn are_watched_keys_unchanged(context: &Context<'_>, args: Args<'_>) 
     for_each_watched_key(args.get(1), |db, key, version| {
         let dataset = &context.dataset;
         let current = dataset.version_of(db.into(), key, context.now_ms, context.is_legacy);
-        unchanged &= context.catalog.client_visible_version(key, current) == version;
+        let (catalog, database) = (context.catalog, dataset.database_of(db.into(), key));
+        unchanged &= catalog.client_visible_version(key, current) == version
+            || catalog.has_stayed_absent(database, (key, version), context.now_ms);
     });
     unchanged
 }
@@ -319,12 +321,10 @@ fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 }
 
 fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let version = context
-        .dataset
-        .version_of(context.db, args.get(1), context.now_ms, false);
-    Ok(Reply::Int(
-        context.catalog.client_visible_version(args.get(1), version) as i64,
-    ))
+    let key = args.get(1);
+    let database = context.dataset.database_of(context.db, key);
+    let token = context.catalog.watch_token(database, key, context.now_ms);
+    Ok(Reply::Int(token as i64))
 }
 
 fn digest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {

@@ -1,4 +1,4 @@
-//! The shares of `maxmemory` that caches, buffers and queues may take.
+//! The shares of `maxmemory` that caches, buffers and queues may take, and the bounds on state that is exempt from it.
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
@@ -158,3 +158,17 @@ mod tests {
         assert_eq!(per_core(u64::MAX, 1), 65_536);
     }
 }
+
+// The next three limit the deleted keys that a slot remembers for `WATCH`. They decide the result of a logged `EXEC`, so a
+// change needs a new cluster version.
+
+/// How many deleted keys a slot remembers however old they are. Keys without a hash tag spread over all slots, so this
+/// covers tens of thousands of deletions in a database, for about 2 MB.
+pub const DELETED_KEYS_PER_SLOT_MIN: usize = 4;
+
+/// How many recently deleted keys a slot remembers, for a busy hash tag. Each deletion searches them.
+pub const DELETED_KEYS_PER_SLOT_MAX: usize = 128;
+
+/// A deletion is recent if its slot's last one is at most this many log entries later. A transaction takes a few round
+/// trips, and a group commits a few entries in each.
+pub const RECENT_DELETION_ENTRIES: u64 = 1024;

@@ -139,6 +139,11 @@ impl<'c> Dataset<'c> {
         }
     }
 
+    /// The database `db` of the shard that has `key`.
+    pub fn database_of(&self, db: usize, key: &[u8]) -> &Database {
+        self.keyspace_of(key).db(db)
+    }
+
     /// The page of `count` keys in `db` that starts at a scan position.
     pub fn scan_page(&self, db: usize, position: u64, count: usize) -> ScanPage<'_> {
         assert!(self.is_complete(), "a page covers all shards");

@@ -8,11 +8,12 @@ use std::cell::Cell;
 use crate::base::limits::{EXPIRE_RETRY_MS, EXPIRY_SWEEP_STEPS_PER_TICK};
 use crate::base::slot::slot_of;
 use crate::base::slot_set::SlotSet;
-use crate::base::tombstones::{Tombstones, expired_version, later_version};
+use crate::base::tombstones::{Tombstones, deletion_order, expired_version, later_version};
 use crate::data::value::{Hash, Text, ValueVariant};
 
 use super::access::{AccessTracker, AccessTracking};
 use super::db_snapshot::DbSnapshot;
+use super::deleted_keys::{DeletedKeys, SlotDeletions};
 use super::dirty_keys::DirtyKeys;
 use super::entry::{AccessClock, Entry, EntryMeta, EntryRef};
 use super::expiry::{ExpiryIndex, ExpiryItem};
@@ -45,6 +46,7 @@ pub struct Database {
     pub(super) expiry_index: ExpiryIndex,
     pub(super) access_tracker: AccessTracker,
     pub(super) tombstones: Tombstones,
+    pub(super) deleted_keys: DeletedKeys,
     /// The keys changed since the last checkpoint.
     pub(super) dirty_keys: DirtyKeys,
     /// The export of a slot move, if any. It must be notified of every change to the table.
@@ -85,6 +87,7 @@ impl Database {
             expiry_index: ExpiryIndex::default(),
             access_tracker: AccessTracker::default(),
             tombstones: Tombstones::default(),
+            deleted_keys: DeletedKeys::default(),
             dirty_keys: DirtyKeys::default(),
             export: ExportState::default(),
             snapshot: None,
@@ -389,6 +392,11 @@ impl Database {
         self.tombstones.slot_version(slot_of(key))
     }
 
+    #[cfg(test)]
+    pub fn describe_deleted_keys(&self, key: &[u8]) -> String {
+        format!("{:?}", self.deleted_keys.copy_of(slot_of(key)))
+    }
+
     /// Inserts an entry with its existing version, when it comes from another shard or Raft group. The key must be
     /// absent.
     pub(super) fn put_entry(&mut self, entry: Entry) {
@@ -417,6 +425,7 @@ impl Database {
     /// Removes every key, which counts as a deletion in every slot. O(1).
     pub(super) fn clear(&mut self, version: u64) -> FlushedKeys {
         self.tombstones.clear(version);
+        self.deleted_keys = DeletedKeys::default();
         self.remove_all_keys()
     }
 
@@ -425,6 +434,7 @@ impl Database {
         for slot in self.slot_counts.occupied_slots() {
             if slots.contains(slot) {
                 self.tombstones.record(slot, version);
+                self.deleted_keys.record_unknown(slot, version);
             }
         }
         self.remove_all_keys()
@@ -480,6 +490,25 @@ impl Database {
             Some(entry) => later_version(removed, expired_version(entry.version())),
             None => removed,
         }
+    }
+
+    /// Whether `key` is absent, and has been so since its [version](Database::version_of) was `watched`. May return
+    /// false after many deletions in its slot.
+    pub fn has_stayed_absent(&self, key: &[u8], watched: u64, now_ms: u64) -> bool {
+        let own = match self.table.get(self.table.hash(key), key) {
+            Some(entry) if !entry.is_expired(now_ms) => return false,
+            Some(entry) => expired_version(entry.version()),
+            None => 0,
+        };
+        let current = self.version_of(key, now_ms);
+        let deleted = self.deleted_keys.last_deletion_max(slot_of(key), key);
+        let bounds = [
+            own,
+            deleted.unwrap_or(current),
+            self.tombstones.last_flush_version(),
+        ];
+        let is_before_watch = |version| deletion_order(version) <= deletion_order(watched);
+        watched == current || !is_before_watch(current) && bounds.into_iter().all(is_before_watch)
     }
 
     /// [`Database::version_of`] as the legacy release (commit `1d47c92`) computed it, for replaying its log entries.
@@ -588,7 +617,12 @@ impl Database {
             .into_changes_since(since_version)
             .filter(|_| !self.is_empty());
         let is_incremental = changes.is_some();
-        let mut snapshot = DbSnapshot::new(db, upto_version, &self.table, &self.tombstones);
+        let mut snapshot = DbSnapshot::new(
+            db,
+            upto_version,
+            &self.table,
+            (&self.tombstones, &self.deleted_keys),
+        );
         snapshot.record_live_bytes(self.heap_bytes);
         if let Some(changes) = changes {
             snapshot.set_incremental(since_version, changes);
@@ -626,6 +660,19 @@ impl Database {
     #[cfg(test)]
     pub(super) fn tombstones(&self) -> &Tombstones {
         &self.tombstones
+    }
+
+    /// A slot's tombstone, and its list of deleted keys.
+    pub(super) fn deletions_of(&self, slot: u16) -> (u64, SlotDeletions) {
+        (
+            self.tombstones.last_deletion(slot),
+            self.deleted_keys.copy_of(slot),
+        )
+    }
+
+    pub(super) fn set_deletions(&mut self, slot: u16, (tombstone, keys): (u64, SlotDeletions)) {
+        self.tombstones.set_last_deletion(slot, tombstone);
+        self.deleted_keys.replace(slot, keys);
     }
 
     /// Restores tombstones from a checkpoint.

@@ -27,6 +27,7 @@ use crate::base::tombstones::{Block, Tombstones};
 use crate::data::value::chunk::{self, EntryHead, ValueStart};
 use crate::data::value::{PartSink, ValueSnapshot};
 
+use super::deleted_keys::{DeletedKeys, DeletedKeysSnapshot};
 use super::dirty_keys::{DirtyHashes, keys_in_block};
 use super::entry::{Entry, EntryRef};
 use super::table::{Hash64, Table};
@@ -55,6 +56,7 @@ pub(super) struct DbSnapshot {
     /// The blocks of tombstones (the version of the last deletion in each hash slot) that are still to be written, each
     /// with its first slot.
     tombstones: VecDeque<(u16, Block)>,
+    deleted_keys: DeletedKeysSnapshot,
     /// The scan has visited all entries before this scan position (a position in scan order).
     cursor: u64,
     is_scan_done: bool,
@@ -109,7 +111,12 @@ struct DatabaseHeader {
 
 impl DbSnapshot {
     /// Starts a snapshot of the current state. Copies only one pointer per tombstone block.
-    pub fn new(db: u8, upto_version: u64, table: &Table, tombstones: &Tombstones) -> Self {
+    pub fn new(
+        db: u8,
+        upto_version: u64,
+        table: &Table,
+        (tombstones, deleted_keys): (&Tombstones, &DeletedKeys),
+    ) -> Self {
         DbSnapshot {
             db,
             versions: VersionRange {
@@ -126,6 +133,7 @@ impl DbSnapshot {
                 .blocks()
                 .map(|(slot, block)| (slot, block.clone()))
                 .collect(),
+            deleted_keys: deleted_keys.snapshot(),
             cursor: 0,
             is_scan_done: table.is_empty(),
             pre_images: Vec::new(),
@@ -243,6 +251,7 @@ impl DbSnapshot {
         {
             chunk::put_tombstones(out, self.db, slot, &*block);
         }
+        self.deleted_keys.write(self.db, limit, out);
         if self.large_values.running.is_empty() && !self.is_scan_done {
             let mut flushed_table = self.flushed_table.take();
             self.scan(flushed_table.as_mut().unwrap_or(live), limit, out);
@@ -258,6 +267,7 @@ impl DbSnapshot {
         self.is_scan_done
             && running.is_empty()
             && self.tombstones.is_empty()
+            && self.deleted_keys.is_done()
             && self.removed_keys.is_empty()
     }
 

@@ -21,6 +21,7 @@ mod change_sink;
 mod compact;
 mod database;
 mod db_snapshot;
+mod deleted_keys;
 mod digest;
 mod dirty_keys;
 mod entry;

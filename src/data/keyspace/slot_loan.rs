@@ -1,8 +1,8 @@
 //! Lends hash slots to another shard's keyspace, for a command whose keys span shards.
 //!
 //! The unit of a loan is a slot of one database, because its keys share a tombstone (`base/tombstones.rs`): deleting
-//! one changes what `WATCH` sees of the others. Only the tombstone and the keys that the command names are moved, but
-//! the owner must run no command on any key of a lent slot. It may lend further keys of that slot to the same borrower,
+//! one changes what `WATCH` sees of the others. Only the tombstone, with its list of deleted keys, and the keys that the
+//! command names are moved, but the owner must run no command on any key of a lent slot. It may lend further keys of that slot to the same borrower,
 //! which runs the commands in log order and still has the tombstone.
 //!
 //! A loan passes through [`Keyspace::lend`] on the owner, [`Keyspace::attach_loan`] and [`Keyspace::detach_loan`] on
@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::base::slot::slot_of;
 
 use super::Keyspace;
+use super::deleted_keys::SlotDeletions;
 use super::entry::Entry;
 
 /// A key that a command names.
@@ -59,7 +60,7 @@ struct LentKey {
     entry: Option<Entry>,
     existed_when_lent: bool,
     /// `None` if the borrower has got the slot's tombstone with an earlier key.
-    tombstone: Option<u64>,
+    tombstone: Option<(u64, SlotDeletions)>,
 }
 
 /// What a keyspace has lent.
@@ -170,7 +171,7 @@ impl Keyspace {
             let database = &mut self.databases[usize::from(key.db)];
             let (entry, is_first) = (database.unlink(&key.name), loans.add(&key, borrower));
             LentKey {
-                tombstone: is_first.then(|| database.tombstones.last_deletion(key.slot)),
+                tombstone: is_first.then(|| database.deletions_of(key.slot)),
                 existed_when_lent: entry.is_some(),
                 entry,
                 key,
@@ -191,7 +192,7 @@ impl Keyspace {
         for lent in &mut keys {
             let database = self.db_mut(lent.key.db.into());
             lent.entry = database.unlink(&lent.key.name);
-            lent.tombstone = Some(database.tombstones.last_deletion(lent.key.slot));
+            lent.tombstone = Some(database.deletions_of(lent.key.slot));
         }
         SlotLoan(keys)
     }
@@ -229,10 +230,8 @@ impl Keyspace {
 
     fn put_lent_key(&mut self, lent: &mut LentKey) {
         let database = self.db_mut(lent.key.db.into());
-        if let Some(tombstone) = lent.tombstone {
-            database
-                .tombstones
-                .set_last_deletion(lent.key.slot, tombstone);
+        if let Some(tombstone) = lent.tombstone.take() {
+            database.set_deletions(lent.key.slot, tombstone);
         }
         if let Some(entry) = lent.entry.take() {
             database.put_entry(entry);

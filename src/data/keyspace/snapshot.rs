@@ -154,6 +154,9 @@ impl Keyspace {
                     let db = checked_db_index(tombs.db)?;
                     self.databases[db].restore_tombstones(0, tombs.iter());
                 }
+                Record::DeletedKeys(list) => self.databases[checked_db_index(list.db)?]
+                    .deleted_keys
+                    .merge(list),
                 Record::Database {
                     db,
                     last_flush_version,

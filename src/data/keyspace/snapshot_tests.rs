@@ -89,6 +89,7 @@ impl DecodedSnapshot {
                 | Record::Patch(..)
                 | Record::UnconfirmedPop(_)
                 | Record::CancelledPop(_)
+                | Record::DeletedKeys(_)
                 | Record::ValueStart(_)
                 | Record::ValuePart(_)
                 | Record::ValueEnd { .. } => {

@@ -28,6 +28,7 @@ use crate::data::value::undo::{self, Edit, Recording};
 
 use super::Keyspace;
 use super::database::{Database, FlushedKeys};
+use super::deleted_keys::{DeletedKeys, SlotDeletions};
 use super::entry::{Entry, EntryMeta, EntryRef};
 
 #[derive(Default)]
@@ -39,7 +40,7 @@ pub struct UndoLog {
     edits: Vec<Edit>,
     edit_bytes: usize,
     /// All that a deletion changes for `WATCH`, by database and slot, as it was before the first.
-    deletions: HashMap<(u8, u16), u64>,
+    deletions: HashMap<(u8, u16), (u64, SlotDeletions)>,
     /// Present once the script has flushed or swapped a database.
     databases: Option<Box<SavedDatabases>>,
 }
@@ -81,7 +82,7 @@ struct SavedDatabases {
     /// The original number of each database.
     numbers: [u8; DATABASES],
     /// By shard and database.
-    tombstones: HashMap<(usize, u8), Tombstones>,
+    tombstones: HashMap<(usize, u8), (Tombstones, DeletedKeys)>,
     /// By shard. Each pop has its key and its elements.
     pops: HashMap<usize, Vec<(PopInfo, Vec<u8>, Vec<u8>)>>,
     is_flushed: [bool; DATABASES],
@@ -237,7 +238,7 @@ impl UndoLog {
         if saved.is_none_or(|saved| !saved.tombstones.contains_key(&(0, db))) {
             self.deletions
                 .entry((db, slot))
-                .or_insert_with(|| database.tombstones.last_deletion(slot));
+                .or_insert_with(|| database.deletions_of(slot));
         }
     }
 
@@ -322,7 +323,7 @@ impl UndoLog {
         });
         let (database, original_db) = (keyspace.db(db.into()), saved.numbers[usize::from(db)]);
         let tombstones = saved.tombstones.entry((shard, original_db));
-        tombstones.or_insert_with(|| database.tombstones.clone());
+        tombstones.or_insert_with(|| (database.tombstones.clone(), database.deleted_keys.clone()));
         saved.pops.entry(shard).or_insert_with(|| {
             let pops = keyspace.unconfirmed_pops.iter();
             Vec::from_iter(pops.map(|pop| (pop.info, pop.key.to_vec(), pop.elements.to_vec())))
@@ -489,7 +490,7 @@ impl Shards<'_, '_> {
     fn restore_databases(&mut self, saved: SavedDatabases) {
         for ((shard, db), tombstones) in saved.tombstones {
             let database = self.0[shard].db_mut(db.into());
-            database.tombstones = tombstones;
+            (database.tombstones, database.deleted_keys) = tombstones;
             database.dirty_keys.invalidate();
         }
         for (shard, saved) in saved.pops {
@@ -501,13 +502,13 @@ impl Shards<'_, '_> {
         }
     }
 
-    fn restore_deletions(&mut self, db: u8, slot: u16, deletions: u64) {
+    fn restore_deletions(&mut self, db: u8, slot: u16, deletions: (u64, SlotDeletions)) {
         let (owner, mut deletions) = (shard_of(slot, self.0.len()), Some(deletions));
         for (shard, keyspace) in self.0.iter_mut().enumerate() {
             // The other shards may have a copy from a loan.
             let tombstone = deletions.take_if(|_| shard == owner).unwrap_or_default();
             let database = keyspace.db_mut(db.into());
-            database.tombstones.set_last_deletion(slot, tombstone);
+            database.set_deletions(slot, tombstone);
             // The next incremental checkpoint would record the deleted keys as removed.
             database.dirty_keys.invalidate();
         }

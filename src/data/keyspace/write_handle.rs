@@ -36,6 +36,7 @@ pub struct WriteHandle<'g> {
     /// The write's log position, which becomes the version of each key that it changes.
     version: u64,
     uses_legacy_versions: bool,
+    lists_deleted_keys: bool,
 }
 
 /// A handle to an existing key, through which its value can be read or modified.
@@ -98,6 +99,16 @@ impl<'g> WriteHandle<'g> {
             now_ms,
             version,
             uses_legacy_versions: false,
+            lists_deleted_keys: false,
+        }
+    }
+
+    /// Sets whether a deletion adds its key to its slot's list (`deleted_keys.rs`).
+    #[inline]
+    pub fn with_deleted_keys(self, lists_deleted_keys: bool) -> Self {
+        WriteHandle {
+            lists_deleted_keys,
+            ..self
         }
     }
 
@@ -389,16 +400,28 @@ impl<'g> WriteHandle<'g> {
                 .before_deletion(self.db, slot_of(key), self.database);
         }
         self.database.record_removal(key);
-        let tombstones = &mut self.database.tombstones;
-        if entry.view().is_expired(self.now_ms) {
-            match self.uses_legacy_versions {
-                true => tombstones.record(slot_of(key), self.version),
-                false => tombstones.merge(slot_of(key), expired_version(entry.view().version())),
-            }
+        let (slot, is_expired) = (slot_of(key), entry.view().is_expired(self.now_ms));
+        let (tombstones, deleted_keys) = (
+            &mut self.database.tombstones,
+            &mut self.database.deleted_keys,
+        );
+        let previous = tombstones.last_deletion(slot);
+        let version = if is_expired && !self.uses_legacy_versions {
+            let version = expired_version(entry.view().version());
+            tombstones.merge(slot, version);
+            version
+        } else {
+            tombstones.record(slot, self.version);
+            self.version
+        };
+        match self.lists_deleted_keys {
+            true => deleted_keys.record((slot, key), version, previous),
+            false => deleted_keys.record_unknown(slot, version),
+        }
+        if is_expired {
             self.sink.record(Event::Expired, self.db, key);
             return Some(entry);
         }
-        tombstones.record(slot_of(key), self.version);
         self.sink.record(event, self.db, key);
         Some(entry)
     }

@@ -22,6 +22,7 @@
 //! | 10 value part | value id u64, part number u32 (big-endian, from 1), length u64, bytes of the serialized value |
 //! | 11 value end | value id u64, part count u32 |
 //! | 12 patch | an entry record with a patch (`patch.rs`) in place of its value |
+//! | 13 deleted keys | db u8, hash slot u16, floor version u64, length u32, then each key's deletion version u64 and hash u32 |
 //!
 //! Kinds 9 to 11 stand for one entry with a large value, and may span chunks. Only the archive stores them. A shard
 //! writes the parts in any order, among other records (`parts/mod.rs`). A reader of a checkpoint gets them in order,
@@ -30,7 +31,8 @@
 //! Kind 12 occurs only in the pieces of a slot move, from cluster version 4 on. In those pieces the version of an entry
 //! is 0, or from cluster version 4 on the key's access clock plus 2^24.
 //!
-//! Kinds 7 and 8 occur from cluster version 3 on. Every checkpoint has all such records.
+//! Kinds 7 and 8 occur from cluster version 3 on, and 13 from version 5 on. Every checkpoint has all such
+//! records.
 //!
 //! Kinds 5 and 6 occur only in an incremental checkpoint: they say which keys of the previous checkpoint were deleted,
 //! and in which databases and slots its other keys are still valid. They never leave the node, because loading or
@@ -62,6 +64,7 @@ const CANCELLED_POP: u8 = 8;
 const VALUE_START: u8 = 9;
 // 10 and 11 are `VALUE_PART` and `VALUE_END`.
 const PATCH: u8 = 12;
+const DELETED_KEYS: u8 = 13;
 
 const UNKNOWN_LENGTH: u64 = u64::MAX;
 
@@ -83,6 +86,7 @@ pub const PART_BYTES_OFFSET: usize = PART_NUMBER_OFFSET + 4 + 8;
 pub enum Record<'c> {
     Entry(EntryRecord<'c>),
     Tombstones(TombstoneBlock<'c>),
+    DeletedKeys(DeletedKeysRecord<'c>),
     /// One shard's key count in database `db`, and the version of the database's last flush or `SWAPDB`.
     Database {
         db: u8,
@@ -235,6 +239,34 @@ impl TombstoneBlock<'_> {
     }
 }
 
+/// The keys that were last deleted in one hash slot; see `data/keyspace/deleted_keys.rs`.
+#[derive(Debug, Clone, Copy)]
+pub struct DeletedKeysRecord<'c> {
+    pub db: u8,
+    pub slot: u16,
+    pub floor: u64,
+    keys: &'c [[u8; DELETED_KEY_BYTES]],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeletedKey {
+    pub version: u64,
+    pub hash: u32,
+}
+
+const DELETED_KEY_BYTES: usize = 8 + 4;
+
+impl DeletedKeysRecord<'_> {
+    pub fn keys(&self) -> impl Iterator<Item = DeletedKey> {
+        self.keys
+            .iter()
+            .map(|&[version @ .., a, b, c, d]| DeletedKey {
+                version: u64::from_le_bytes(version),
+                hash: u32::from_le_bytes([a, b, c, d]),
+            })
+    }
+}
+
 /// Writes the version byte if `chunk` is empty. Call before the first record.
 pub fn start_chunk(chunk: &mut Vec<u8>) {
     if chunk.is_empty() {
@@ -314,6 +346,17 @@ pub fn put_tombstones(out: &mut Vec<u8>, db: u8, slot_first: u16, versions: &[u6
     out.extend_from_slice(&(versions.len() as u16).to_le_bytes());
     for version in versions {
         out.extend_from_slice(&version.to_le_bytes());
+    }
+}
+
+pub fn put_deleted_keys(out: &mut Vec<u8>, (db, slot): (u8, u16), floor: u64, keys: &[DeletedKey]) {
+    out.extend_from_slice(&[DELETED_KEYS, db]);
+    out.extend_from_slice(&slot.to_le_bytes());
+    out.extend_from_slice(&floor.to_le_bytes());
+    out.extend_from_slice(&((keys.len() * DELETED_KEY_BYTES) as u32).to_le_bytes());
+    for key in keys {
+        out.extend_from_slice(&key.version.to_le_bytes());
+        out.extend_from_slice(&key.hash.to_le_bytes());
     }
 }
 
@@ -492,6 +535,7 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
             slot_first: reader.u16()?,
             slot_end: reader.u16()?,
         }),
+        DELETED_KEYS => Record::DeletedKeys(read_deleted_keys(&mut reader)?),
         UNCONFIRMED_POP => Record::UnconfirmedPop(PopRecord {
             info: read_pop_info(&mut reader)?,
             key: reader.field()?,
@@ -531,6 +575,21 @@ pub fn read_entry_head<'c>(
 #[inline]
 fn take_long<'c>(reader: &mut ByteReader<'c>, length: u64) -> Result<&'c [u8], DeserializeError> {
     reader.take(usize::try_from(length).map_err(|_| DeserializeError("too long"))?)
+}
+
+fn read_deleted_keys<'c>(
+    reader: &mut ByteReader<'c>,
+) -> Result<DeletedKeysRecord<'c>, DeserializeError> {
+    let (db, slot, floor) = (reader.byte()?, reader.u16()?, reader.u64()?);
+    match reader.field()?.as_chunks() {
+        (keys, []) if usize::from(slot) < crate::base::slot::SLOTS => Ok(DeletedKeysRecord {
+            db,
+            slot,
+            floor,
+            keys,
+        }),
+        _ => Err(DeserializeError("malformed list of deleted keys")),
+    }
 }
 
 fn read_pop_info(reader: &mut ByteReader<'_>) -> Result<PopInfo, DeserializeError> {

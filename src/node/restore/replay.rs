@@ -122,6 +122,9 @@ impl Replay {
             }
             match record {
                 Record::Entry(entry) => parts[owner(entry.key)].extend_from_slice(bytes),
+                Record::DeletedKeys(list) => {
+                    parts[shard_of(list.slot, shards)].extend_from_slice(bytes)
+                }
                 Record::UnconfirmedPop(pop) => parts[owner(pop.key)].extend_from_slice(bytes),
                 Record::ValueStart(_) | Record::ValuePart(_) | Record::ValueEnd { .. } => {
                     parts[self.large_value_shard].extend_from_slice(bytes);

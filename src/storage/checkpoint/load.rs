@@ -273,6 +273,7 @@ impl Loader<'_> {
             Record::Tombstones(tombs) => tombs
                 .iter()
                 .any(|(slot, _)| shard_of(slot, self.shard_count) == shard),
+            Record::DeletedKeys(list) => shard_of(list.slot, self.shard_count) == shard,
             Record::UnconfirmedPop(pop) => shard_of(slot_of(pop.key), self.shard_count) == shard,
             _ => true,
         }

@@ -200,6 +200,7 @@ impl<'d> SortedRunWriter<'d> {
                     self.add_metadata_record(0, record_span);
                 }
                 Record::Tombstones(tombs) => self.add_metadata_record(tombs.db, record_span),
+                Record::DeletedKeys(list) => self.add_metadata_record(list.db, record_span),
                 Record::UnconfirmedPop(pop) => self.add_metadata_record(pop.info.db, record_span),
                 Record::CancelledPop(_) => self.add_metadata_record(0, record_span),
             }

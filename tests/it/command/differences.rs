@@ -258,11 +258,16 @@ fn a_transaction_runs_server_commands_after_key_commands() {
 }
 
 #[test]
-fn watch_on_an_absent_key_is_aborted_by_a_deletion_in_its_slot() {
+fn watch_on_an_absent_key_is_aborted_by_the_deletion_of_many_keys_of_its_slot() {
+    let keys = String::from_iter((0..129).map(|number| format!(" {{slot}}{number}")));
     expect_quorate_and_redis_replies(&[
-        ("SET {slot}other v", "OK", "OK"),
+        (
+            &format!("MSET{}", keys.replace(' ', " 1 ").split_off(2) + " 1"),
+            "OK",
+            "OK",
+        ),
         ("WATCH {slot}absent", "OK", "OK"),
-        ("DEL {slot}other", ":1", ":1"),
+        (&format!("DEL{keys}"), ":129", ":129"),
         ("MULTI", "OK", "OK"),
         ("SET k v", "QUEUED", "QUEUED"),
         ("EXEC", "nil", "[OK]"),

@@ -1,4 +1,4 @@
-//! `WATCH` across flushes, and of the same key twice.
+//! `WATCH` across flushes and deletions of other keys, and of the same key twice.
 
 use crate::kit::{Server, TestClient, Value, for_each_core_count, ok};
 
@@ -51,6 +51,75 @@ fn check_flushes(server: &Server) {
             commits(&mut watcher),
             expected,
             "{before:?} {between:?} {flush:?}"
+        );
+    }
+}
+
+/// Ways in which the key `%` comes and goes. `far` has another slot.
+const VISITS: [&[&str]; 7] = [
+    &["SET % 1", "DEL %"],
+    &["RPUSH % 1", "LPOP %"],
+    &["RPUSH % 1", "LMOVE % far LEFT LEFT"],
+    &["RPUSH % 1", "BLPOP none % 1"],
+    &["MULTI", "SADD % 1", "SREM % 1", "DEL far", "EXEC"],
+    &["EVAL redis.call('set',KEYS[1],1);redis.call('rename',KEYS[1],'moved') 1 %"],
+    &["SET % 1 PX 1", "(sleep)", "DEL %"],
+];
+
+fn check_neighbours(server: &Server) {
+    let (mut watcher, mut writer) = (server.client(), server.client());
+    let mut visit = |lines: &[&str], key: &str| {
+        for line in lines {
+            match *line {
+                "(sleep)" => std::thread::sleep(std::time::Duration::from_millis(5)),
+                _ => assert!(!writer.run(&line.replace('%', key)).is_error(""), "{line}"),
+            }
+        }
+    };
+    for (round, lines) in VISITS.into_iter().enumerate() {
+        for is_own_key_visited in [false, true, false] {
+            assert_eq!(watcher.run("WATCH {tag}mine"), ok());
+            visit(lines, "{tag}queue");
+            if is_own_key_visited {
+                visit(lines, "{tag}mine");
+            }
+            (0..10).for_each(|number| visit(lines, &format!("{{tag}}{round}:{number}")));
+            assert_eq!(commits(&mut watcher), !is_own_key_visited, "{lines:?}");
+        }
+        visit(&["SET % 1"], "{tag}mine");
+        assert_eq!(watcher.run("WATCH {tag}mine"), ok());
+        visit(&["DEL %"], "{tag}mine");
+        assert!(!commits(&mut watcher));
+    }
+}
+
+#[test]
+fn a_watch_of_an_absent_key_ignores_its_neighbours() {
+    for_each_core_count(|server| check_neighbours(&server));
+}
+
+#[test]
+fn a_checkpoint_tells_a_watched_key_from_its_neighbours_with_any_number_of_shards() {
+    let mut server = Server::with_cores(5, &[]);
+    for (round, cores) in [1, 4, 5].into_iter().enumerate() {
+        let [mut spared, mut aborted, mut writer] = [(); 3].map(|()| server.client());
+        assert_eq!(spared.run("WATCH {tag}spared"), ok());
+        assert_eq!(aborted.run("WATCH {tag}visited"), ok());
+        writer.expect(&[
+            ("RPUSH {tag}visited 1", ":1"),
+            ("RPOPLPUSH {tag}visited far", "1"),
+            ("SAVE", "OK"),
+        ]);
+        for (client, key) in [(&mut spared, "commits"), (&mut aborted, "aborts")] {
+            client.expect(&[("MULTI", "OK"), (&format!("INCR {key}"), "QUEUED")]);
+            client.run("EXEC");
+        }
+        server.kill();
+        server.launch_with_cores(cores);
+        let counts = server.client().run("MGET commits aborts");
+        assert_eq!(
+            counts.elements(),
+            [crate::kit::bulk((round + 1).to_string()), Value::Nil]
         );
     }
 }

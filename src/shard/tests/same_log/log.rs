@@ -140,11 +140,11 @@ impl RandomLog {
         let now_ms = self.now_ms();
         let watch = |key: &Vec<u8>| WatchedKey {
             db,
-            version: self
-                .reference
-                .keyspace()
-                .db(db.into())
-                .version_of(key, now_ms),
+            version: self.reference.catalog().watch_token(
+                self.reference.keyspace().db(db.into()),
+                key,
+                now_ms,
+            ),
             key: key[..].into(),
         };
         encode_watched_keys(&Vec::from_iter(keys.iter().map(watch)))

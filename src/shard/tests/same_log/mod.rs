@@ -55,6 +55,8 @@ fn state_of((keyspaces, catalog): Data<'_>) -> State {
             for tag in requests::TAGS.iter().filter(|tag| is_owner(tag.as_bytes())) {
                 let version = database.tombstone_version(tag.as_bytes());
                 state.insert(format!("tombstone {db} {tag}"), version.to_string().into());
+                let deleted = database.describe_deleted_keys(tag.as_bytes());
+                state.insert(format!("deleted keys {db} {tag}"), deleted.into());
             }
             let sums = counts.entry(db).or_default();
             sums[0] += database.volatile_keys() as u128;

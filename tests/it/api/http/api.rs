@@ -85,6 +85,40 @@ fn keys_support_get_head_put_and_delete() {
 }
 
 #[test]
+fn a_precondition_that_holds_does_not_fail_beside_other_writes() {
+    let (server, client) = start_http_server(&[]);
+    let (absent, any) = (
+        client.with_header("If-None-Match", "*"),
+        client.with_header("If-Match", "*"),
+    );
+    let mut writer = server.client();
+    writer.run("SET {ada}hot 0");
+    std::thread::scope(|scope| {
+        let requests = scope.spawn(|| {
+            for number in 0..40 {
+                let put = format!("PUT /v1/keys/%7Bada%7D{number}");
+                assert_eq!(absent.request_with_body(&put, b"1").status, 201);
+                let status = any
+                    .request_with_body("PUT /v1/keys/%7Bada%7Dhot", b"1")
+                    .status;
+                assert!(matches!(status, 204 | 503), "{status}");
+            }
+        });
+        for _ in (0..100_000).take_while(|_| !requests.is_finished()) {
+            for line in [
+                "SET {ada}lock 1",
+                "DEL {ada}lock",
+                "INCR {ada}hot",
+                "SET {ada}lock 1",
+                "DEL {ada}lock",
+            ] {
+                writer.run(line);
+            }
+        }
+    });
+}
+
+#[test]
 fn a_request_with_a_failed_etag_precondition_changes_nothing() {
     let (server, client) = start_http_server(&[]);
     let absent = client.with_header("If-None-Match", "*");
