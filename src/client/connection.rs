@@ -32,7 +32,8 @@ use super::backlog::Backlog;
 use super::blocking::{BlockingState, WaitHandle};
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
-use super::request::Flow;
+use super::reply_marks::{OutputProgress, ReplyMarks};
+use super::request::{Flow, is_seq_before};
 use super::script_attempt::ScriptAttempt;
 use super::source_link::SourceLinkStatus;
 use super::splices::ZeroCopyValues;
@@ -72,10 +73,10 @@ pub trait Clients {
         Vec::new()
     }
 
-    /// The state of a connection's output, also just after it has closed.
-    fn output_state(&mut self, id: u64) -> OutputState {
-        self.client(id)
-            .map_or(OutputState::Broken, |_| OutputState::InProcess)
+    /// How far a client's replies to pops get with the coming flush, also just after it has closed.
+    fn output_progress(&mut self, id: u64) -> OutputProgress {
+        let open = |client: &mut Client| OutputProgress::Open(Some(client.oldest_seq));
+        self.client(id).map_or(OutputProgress::Dropped, open)
     }
 
     /// Sets the ACL user as which new connections are initially authenticated. `None` until the node has loaded its
@@ -91,19 +92,6 @@ pub trait Clients {
     fn configure(&mut self, config: &Config, names: &[Name]);
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OutputState {
-    /// The next flush hands all buffered replies to the client itself.
-    InProcess,
-    /// No send is in flight, so the next flush sends all buffered replies.
-    Idle,
-    Sending,
-    /// The connection closed after it had sent all its replies.
-    Drained,
-    /// It closed before that.
-    Broken,
-}
-
 /// A connection's session and replies.
 #[derive(Default)]
 pub struct Client {
@@ -114,6 +102,7 @@ pub struct Client {
     /// `supports_zero_copy`.
     pub zero_copy_values: ZeroCopyValues,
     pub supports_zero_copy: bool,
+    pub marks: ReplyMarks,
     /// Errors in `out` keep the tag that says whether their command has run (see [`Failure`]). Set for in-process calls.
     pub keeps_error_tags: bool,
     /// The sequence number of the batch that carried the client's last write, or 0.
@@ -651,6 +640,8 @@ impl Client {
                 }
                 _ => break,
             };
+            let buffered_bytes = self.out.len() + self.zero_copy_values.bytes();
+            self.marks.on_output(self.oldest_seq, buffered_bytes);
             self.reply_slots.pop_front();
             self.oldest_seq = self.oldest_seq.wrapping_add(1);
         }
@@ -785,7 +776,7 @@ impl Client {
 
     /// Whether the reply in slot `seq` has left its slot for the output buffer.
     pub fn has_output_reply(&self, seq: u32) -> bool {
-        (seq.wrapping_sub(self.oldest_seq) as i32) < 0
+        is_seq_before(seq, self.oldest_seq)
     }
 
     /// The sequence number that the next reply gets.

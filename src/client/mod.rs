@@ -13,6 +13,7 @@ mod connection;
 mod filter;
 mod forwarding;
 mod read_window;
+mod reply_marks;
 mod request;
 mod script_attempt;
 mod source_link;
@@ -21,8 +22,9 @@ mod view;
 
 pub use backlog::Backlog;
 pub use blocking::{PushesInFlight, WaitHandle};
-pub use connection::{Client, Clients, OutputState, PendingSubscriberCounts};
+pub use connection::{Client, Clients, PendingSubscriberCounts};
 pub use filter::ClientFilter;
+pub use reply_marks::{OutputProgress, ReplyMarks};
 pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, fail_now,
     is_seq_before, reply_now,

@@ -10,7 +10,8 @@
 //! | `__redeliver` | the leader, after a timeout | puts them back with `pop-redelivery`; otherwise drops them |
 //!
 //! All three are idempotent, so they are repeated after an unknown outcome. Elements go back through an ordinary
-//! `LPUSH`, `RPUSH` or `ZADD NX`, which blocked clients, notifications, the change feed and Redis replicas see.
+//! `LPUSH`, `RPUSH` or `ZADD NX`, which blocked clients, notifications, the change feed and Redis replicas see. A push
+//! that creates its key again also restores the expiry that the key had at the pop.
 //!
 //! Only top-level commands with [`Flags::POP`] are covered. A transaction or script may already have acted on an
 //! element.
@@ -22,7 +23,7 @@ use crate::base::limits::POP_RETURN_BYTES_MAX;
 use crate::base::slot::{SlotRange, slot_of};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::version;
-use crate::data::keyspace::UnconfirmedPops;
+use crate::data::keyspace::{Database, UnconfirmedPops};
 use crate::data::value::chunk::{CancelledPop, PopInfo, PopRecord, PopSource};
 use crate::net::resp::{
     Args, Error, Failure, OwnedArgs, Protocol, Reply, Token, encode, parse_int,
@@ -159,11 +160,37 @@ pub fn replace_pop_id(command: &mut [u8], id: u64) {
     command[start..start + size_of::<u64>()].copy_from_slice(&id.to_le_bytes());
 }
 
+/// The expiries of a pop's keys before it runs, since it may delete the one that it takes from.
+#[derive(Default)]
+pub struct KeyExpiries<'a>(Vec<(&'a [u8], u64)>);
+
+impl<'a> KeyExpiries<'a> {
+    #[inline]
+    pub fn read(database: &Database, spec: &Spec, args: Args<'a>) -> Self {
+        let mut expiries = Vec::new();
+        if database.volatile_keys() > 0 {
+            spec.for_each_key(args, |index| {
+                let at_ms = database
+                    .peek(args.get(index), 0)
+                    .map_or(0, |entry| entry.expires_at_ms());
+                expiries.extend((at_ms != 0).then(|| (args.get(index), at_ms)));
+            });
+        }
+        KeyExpiries(expiries)
+    }
+
+    /// 0 if the key has no expiry.
+    pub fn of(&self, key: &[u8]) -> u64 {
+        let found = self.0.iter().find(|(name, _)| *name == key);
+        found.map_or(0, |(_, at_ms)| *at_ms)
+    }
+}
+
 /// Keeps the elements in a pop's reply, unless there are none, or too many to put back. O(bytes).
 #[inline]
 pub fn keep_elements(
     pops: &mut UnconfirmedPops,
-    info: impl FnOnce() -> PopInfo,
+    info: impl FnOnce(&[u8]) -> PopInfo,
     (spec, args): (&Spec, Args<'_>),
     reply: &Reply<'_>,
 ) {
@@ -176,7 +203,7 @@ pub fn keep_elements(
         _ => return,
     };
     if (1..=POP_RETURN_BYTES_MAX).contains(&encoded_bytes_max(items)) {
-        pops.push(info(), key, |out| append_strings(items, out));
+        pops.push(info(key), key, |out| append_strings(items, out));
     }
 }
 
@@ -262,8 +289,8 @@ pub(super) fn redeliver(
 
 /// Removes the pops in served, unlocked slots for which `goes_back` returns a value, and returns their ids. If it is
 /// true, the elements go back: those of the newest pop first, which restores the order of a list. They are dropped if
-/// the key now holds another type, if its database has become eventual, or if the cluster replicates from another
-/// server.
+/// the key has expired or now holds another type, if its database has become eventual, or if the cluster replicates from
+/// another server.
 fn put_back(
     context: &mut Context<'_>,
     nested: &mut impl RunNested,
@@ -285,7 +312,23 @@ fn put_back(
     });
     pushes.sort_unstable_by_key(|(pop, _)| (pop.version, pop.id));
     for (pop, (spec, args)) in pushes.into_iter().rev() {
+        let (key, now_ms) = (args.args().get(1), context.now_ms);
+        let needs_expiry =
+            pop.expires_at_ms != 0 && context.dataset.peek(pop.db.into(), key, now_ms).is_none();
+        if needs_expiry && pop.expires_at_ms <= now_ms {
+            continue;
+        }
         nested.run(context, spec, pop.db, args.args());
+        if needs_expiry {
+            let at_ms = pop.expires_at_ms.to_string();
+            let expire = OwnedArgs::new([b"pexpireat", key, at_ms.as_bytes()]);
+            nested.run(
+                context,
+                built_in_command("pexpireat"),
+                pop.db,
+                expire.args(),
+            );
+        }
     }
     ids
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Feature};
 use crate::command::mutation::Trailer;
 use crate::command::wait_parts::ReadyKey;
 use crate::command::{
@@ -315,9 +315,15 @@ impl<'d> Command<'d> {
 
     /// Describes the command, which is a pop that has taken elements.
     #[inline]
-    fn pop_info(&self, id: u64, args: Args<'_>, catalog: &Catalog) -> PopInfo {
+    fn pop_info(
+        &self,
+        (id, expires_at_ms): (u64, u64),
+        args: Args<'_>,
+        catalog: &Catalog,
+    ) -> PopInfo {
         PopInfo {
             id,
+            expires_at_ms,
             version: self.version,
             popped_ms: self.now_ms,
             db: self.header.db,
@@ -431,8 +437,16 @@ impl Shard {
             self.spans = spans;
             return;
         }
+        let mut expiries = pops::KeyExpiries::default();
         if pop_id.is_some() {
             std::mem::swap(&mut self.detached_pops, &mut self.keyspace.unconfirmed_pops);
+            if self.catalog.supports(Feature::OneServerByDefault) {
+                expiries = pops::KeyExpiries::read(
+                    self.keyspace.db(command.header.db.into()),
+                    command.spec,
+                    args,
+                );
+            }
         }
         let mut log_rng = Rng::new(command.seed);
         let rng = command.rng(&mut self.rng, &mut log_rng);
@@ -453,7 +467,8 @@ impl Shard {
             |listener, reply| {
                 finish_command(command, args, timing, reply, listener.host);
                 if let Some(id) = pop_id {
-                    let info = || command.pop_info(id, args, &self.catalog);
+                    let info =
+                        |key: &[u8]| command.pop_info((id, expiries.of(key)), args, &self.catalog);
                     pops::keep_elements(&mut self.detached_pops, info, (command.spec, args), reply);
                 }
             },

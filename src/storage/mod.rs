@@ -5,5 +5,6 @@ pub(crate) mod backup_store;
 pub mod checkpoint;
 pub mod log;
 pub mod lsm;
+pub mod pop_journal;
 
 pub use backup_store::abort_open_uploads;

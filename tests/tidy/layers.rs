@@ -21,7 +21,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ]),
     ("net::", &["http_client resp", "tls", "discovery resp_client"]),
     ("data::", &["acl", "value", "keyspace rdb"]),
-    ("storage::", &["lsm", "log", "checkpoint", "backup_store", "archive"]),
+    ("storage::", &["lsm", "log", "checkpoint pop_journal", "backup_store", "archive"]),
     ("features::", &["changes", "eventual pubsub tracking", "replicaof"]),
     ("node::", &[
         "raft_status script_watch", "order", "cluster", "archive groups health", "peer_dispatch", "raft_core", "core restore", "request", "event_loop",

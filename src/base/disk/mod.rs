@@ -8,7 +8,10 @@
 //!
 //! Not done here: file I/O on the event-loop threads (`rt`), and handling a nearly full disk (`storage/log`, `node`).
 
+mod mapping;
 mod page_cache;
+
+pub use mapping::SharedMapping;
 
 pub use page_cache::drop_cache;
 

@@ -60,6 +60,13 @@ pub const HALF_CLOSED_POP_MS_MAX: u64 = 1000;
 /// a client that does not wait. Ticks are counted, because a core that was blocked sees a close late.
 pub const GIVE_UP_TICKS_MIN: u64 = 5;
 
+/// The cache lines of each core's part of the pop journal. Each holds four pops, and a pop beyond them is not recorded.
+pub const POP_JOURNAL_BUCKETS: usize = 4096;
+
+/// A send ends before the last byte of a pop's reply that lies further ahead than this. Pops in a send count as delivered
+/// after a crash, so this bounds what is lost for a client that has stopped reading.
+pub const POP_SEND_BYTES_SOFT: usize = 256 * 1024;
+
 /// The number of buckets in a node's table of the keys that clients are blocked on. A write to a key in an empty one takes
 /// no lock.
 pub const WAITED_KEY_BUCKETS: usize = 1024;

@@ -240,6 +240,7 @@ mod tests {
                 id,
                 version: id + 1,
                 popped_ms: id + 2,
+                expires_at_ms: id % 2 * 99,
                 db: 2,
                 source: PopSource::ListTail,
                 is_redelivered: id % 2 == 0,

@@ -23,6 +23,7 @@
 //! | 11 value end | value id u64, part count u32 |
 //! | 12 patch | an entry record with a patch (`patch.rs`) in place of its value |
 //! | 13 deleted keys | db u8, hash slot u16, floor version u64, length u32, then each key's deletion version u64 and hash u32 |
+//! | 14 expiring pop | expires_at_ms u64, then an unconfirmed pop's fields |
 //!
 //! Kinds 9 to 11 stand for one entry with a large value, and may span chunks. Only the archive stores them. A shard
 //! writes the parts in any order, among other records (`parts/mod.rs`). A reader of a checkpoint gets them in order,
@@ -31,7 +32,7 @@
 //! Kind 12 occurs only in the pieces of a slot move, from cluster version 4 on. In those pieces the version of an entry
 //! is 0, or from cluster version 4 on the key's access clock plus 2^24.
 //!
-//! Kinds 7 and 8 occur from cluster version 3 on, and 13 from version 5 on. Every checkpoint has all such
+//! Kinds 7 and 8 occur from cluster version 3 on, and 13 and 14 from version 5 on. Every checkpoint has all such
 //! records.
 //!
 //! Kinds 5 and 6 occur only in an incremental checkpoint: they say which keys of the previous checkpoint were deleted,
@@ -64,6 +65,7 @@ const CANCELLED_POP: u8 = 8;
 const VALUE_START: u8 = 9;
 // 10 and 11 are `VALUE_PART` and `VALUE_END`.
 const PATCH: u8 = 12;
+const EXPIRING_POP: u8 = 14;
 const DELETED_KEYS: u8 = 13;
 
 const UNKNOWN_LENGTH: u64 = u64::MAX;
@@ -158,6 +160,8 @@ pub struct PopInfo {
     pub version: u64,
     /// The timestamp of the pop's log entry.
     pub popped_ms: u64,
+    /// The key's expiry before the pop, in Unix ms; 0 = never, and below cluster version 5.
+    pub expires_at_ms: u64,
     pub db: u8,
     pub source: PopSource,
     /// The pop ran under `pop-redelivery`, so its elements go back after a timeout.
@@ -393,7 +397,13 @@ pub fn put_inherited_range(out: &mut Vec<u8>, range: InheritedRange) {
 /// Appends an unconfirmed pop.
 pub fn put_unconfirmed_pop(out: &mut Vec<u8>, pop: PopRecord<'_>) {
     let info = pop.info;
-    out.extend_from_slice(&[UNCONFIRMED_POP, info.db]);
+    if info.expires_at_ms == 0 {
+        out.push(UNCONFIRMED_POP);
+    } else {
+        out.push(EXPIRING_POP);
+        out.extend_from_slice(&info.expires_at_ms.to_le_bytes());
+    }
+    out.push(info.db);
     for number in [info.id, info.version, info.popped_ms] {
         out.extend_from_slice(&number.to_le_bytes());
     }
@@ -536,11 +546,8 @@ pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), DeserializeError
             slot_end: reader.u16()?,
         }),
         DELETED_KEYS => Record::DeletedKeys(read_deleted_keys(&mut reader)?),
-        UNCONFIRMED_POP => Record::UnconfirmedPop(PopRecord {
-            info: read_pop_info(&mut reader)?,
-            key: reader.field()?,
-            elements: reader.field()?,
-        }),
+        UNCONFIRMED_POP => Record::UnconfirmedPop(read_pop(0, &mut reader)?),
+        EXPIRING_POP => Record::UnconfirmedPop(read_pop(reader.u64()?, &mut reader)?),
         CANCELLED_POP => Record::CancelledPop(CancelledPop {
             id: reader.u64()?,
             cancelled_ms: reader.u64()?,
@@ -592,8 +599,12 @@ fn read_deleted_keys<'c>(
     }
 }
 
-fn read_pop_info(reader: &mut ByteReader<'_>) -> Result<PopInfo, DeserializeError> {
-    Ok(PopInfo {
+fn read_pop<'c>(
+    expires_at_ms: u64,
+    reader: &mut ByteReader<'c>,
+) -> Result<PopRecord<'c>, DeserializeError> {
+    let info = PopInfo {
+        expires_at_ms,
         db: reader.byte()?,
         id: reader.u64()?,
         version: reader.u64()?,
@@ -605,6 +616,11 @@ fn read_pop_info(reader: &mut ByteReader<'_>) -> Result<PopInfo, DeserializeErro
             _ => return Err(DeserializeError("unknown source of a pop")),
         },
         is_redelivered: reader.byte()? != 0,
+    };
+    Ok(PopRecord {
+        info,
+        key: reader.field()?,
+        elements: reader.field()?,
     })
 }
 

@@ -119,7 +119,7 @@ impl Outboxes {
                 shared.event_filter,
                 raft.and_then(|raft| raft.groups.clone()),
             ),
-            pops: PopTracker::default(),
+            pops: PopTracker::new(shared.pop_journal.for_core(core)),
             waited_keys: shared.waited_keys,
             scripts: CoreScripts::new(core, shared.scripts),
             script_growth: shared.reservations.script_growth.clone(),

@@ -21,6 +21,7 @@ use crate::psync::HasReplicas;
 use crate::raft::SharedLease;
 use crate::rt::Backend;
 use crate::shard::{RouterLinks, WaitedKeys};
+use crate::storage::pop_journal::OpenedPopJournal;
 
 use super::freshness::Freshness;
 use super::user_source::UserFile;
@@ -46,6 +47,7 @@ pub struct SharedState {
     pub usage: PartitioningStats,
     pub router_links: RouterLinks,
     pub waited_keys: WaitedKeys,
+    pub pop_journal: OpenedPopJournal,
     pub freshness: Freshness,
     pub read_lease: SharedLease,
     pub backend: Backend,
@@ -81,6 +83,7 @@ impl SharedState {
             usage: PartitioningStats::default(),
             router_links: RouterLinks::new(cores),
             waited_keys: WaitedKeys::default(),
+            pop_journal: OpenedPopJournal::default(),
             freshness: Freshness::default(),
             read_lease: SharedLease::default(),
             backend: Backend::default(),

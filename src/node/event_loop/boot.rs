@@ -52,6 +52,7 @@ use crate::shard::Shard;
 use crate::storage::checkpoint::Store;
 use crate::storage::log;
 use crate::storage::log::directory::DirectoryLock;
+use crate::storage::pop_journal::OpenedPopJournal;
 
 use super::frontend::Frontend;
 use super::handoff::{Handoff, SharedHandoff};
@@ -115,6 +116,7 @@ where
     let (frontend, mut shared) = (Arc::new(frontend), SharedState::new(layout.cores));
     (shared.backend, shared.tls) = (backend, tls);
     shared.user_file = Some(UserFile::open(&directory));
+    shared.pop_journal = OpenedPopJournal::open(&directory, layout.cores, layout.core_of(0));
     let feed_bytes = config.change_feed_bytes();
     if feed_bytes > 0 {
         let folder = directory.join("changes");

@@ -5,6 +5,7 @@ use crate::base::hint::unlikely;
 use crate::base::limits::{
     POP_CONFIRMATION_TIMEOUT_MS, POP_RETENTION_MS, REDELIVERY_GRACE_MS, REDELIVERY_SCAN_MS,
 };
+use crate::catalog::Feature;
 use crate::command::pops::PopCutoffs;
 use crate::node::core::engine::Engine;
 use crate::node::core::pop_tracker::Verdict;
@@ -40,6 +41,9 @@ impl Engine {
     pub(super) fn tick_pops(&mut self) {
         self.deferred.are_waiters_backing_off = false;
         self.outbox.pops.settlements.retry_failed();
+        if self.startup.is_serving && self.catalog.supports(Feature::ConfirmedPops) {
+            self.outbox.pops.return_pops_of_previous_process();
+        }
         if self
             .pop_settler()
             .is_confirmation_due(|delays| delays.alone_ms)

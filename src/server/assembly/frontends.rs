@@ -11,7 +11,7 @@ use crate::base::hint::unlikely;
 use crate::base::metrics::{BackupInfo, Counters};
 use crate::client::Flow;
 use crate::client::{
-    CALL_ID_BIT, Client, ClientView, Clients, OutputState, SourceLinkStatus, WaitHandle,
+    CALL_ID_BIT, Client, ClientView, Clients, OutputProgress, SourceLinkStatus, WaitHandle,
 };
 use crate::data::acl::{User, Users};
 use crate::net::resp::Args;
@@ -116,10 +116,10 @@ impl Clients for Frontends {
         }
     }
 
-    fn output_state(&mut self, id: u64) -> OutputState {
+    fn output_progress(&mut self, id: u64) -> OutputProgress {
         match id & CALL_ID_BIT {
-            0 => self.connections.output_state(id),
-            _ => self.calls.output_state(id),
+            0 => self.connections.output_progress(id),
+            _ => self.calls.output_progress(id),
         }
     }
 

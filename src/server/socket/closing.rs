@@ -6,7 +6,7 @@ use crate::base::limits::{
 use crate::client::Clients;
 
 use super::connection::Phase;
-use super::connections::{Connections, index_of};
+use super::connections::Connections;
 use super::events::ConnectionEvent;
 
 impl Connections {
@@ -77,17 +77,13 @@ impl Connections {
                 Phase::Draining => connection.transport.send_close_notify(),
                 Phase::Lingering { .. } | Phase::Broken => {}
             }
-            let is_drained =
-                std::mem::replace(&mut connection.phase, Phase::Broken) != Phase::Broken;
+            connection.phase = Phase::Broken;
             if connection.transport.is_idle() {
                 self.remove(id);
             } else {
                 // Shutting the socket down ends its operations in flight. Their completions queue the connection for
                 // `reap` again.
                 connection.transport.socket.shutdown();
-            }
-            if is_drained {
-                self.entries[index_of(id)].drained_id = Some(id);
             }
         }
     }

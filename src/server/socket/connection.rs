@@ -89,6 +89,7 @@ impl Connection {
     pub fn new(transport: Transport, mut client: Client) -> Self {
         // Zero-copy sends gain nothing with TLS, because encryption copies the data.
         client.supports_zero_copy = transport.session.is_none();
+        client.marks.has_socket = true;
         Connection {
             transport,
             client,
@@ -435,13 +436,7 @@ impl Connection {
     /// Sends the buffered replies. Returns whether a send was started: see [`Transport::send`].
     #[inline]
     pub fn send(&mut self, ring: &Ring, id: u64) -> bool {
-        self.phase != Phase::Broken
-            && self.transport.send(
-                ring,
-                id,
-                &mut self.client.out,
-                &mut self.client.zero_copy_values,
-            )
+        self.phase != Phase::Broken && self.transport.send(ring, id, &mut self.client)
     }
 
     /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients, and while a
@@ -495,6 +490,7 @@ impl Connection {
     /// Frees the empty buffers.
     pub fn release_buffers(&mut self) {
         self.client.release_buffers();
+        self.client.marks.release_if_empty();
         self.transport.release_buffers();
         self.input.shrink_to(0);
     }

@@ -95,8 +95,9 @@ pub struct Connections {
 #[derive(Default)]
 pub(super) struct TableEntry {
     pub(super) generation: u32,
-    /// The id of the last connection here that sent all its replies before it closed.
-    pub(super) drained_id: Option<u64>,
+    /// The id of the last connection here that closed before it had sent the reply to a pop, and the sequence number of
+    /// the first such reply.
+    pub(super) unsent_at_close: Option<(u64, u32)>,
     pub(super) connection: Option<Box<Connection>>,
 }
 
@@ -209,6 +210,9 @@ impl Connections {
         let Some(connection) = entry.connection.take() else {
             return;
         };
+        if let Some(seq) = connection.client.marks.first_unsent_seq() {
+            entry.unsent_at_close = Some((id, seq));
+        }
         entry.generation = entry.generation.wrapping_add(1);
         self.free_indexes.push(index_of(id) as u32);
         self.count -= 1;

@@ -6,7 +6,7 @@ use crate::base::clock;
 use crate::base::config::{Config, Name};
 use crate::base::limits::{BUFFER_IDLE_MS, CLIENT_INDEX_BITS, RECEIVE_BUFFERS_SHARE};
 use crate::base::metrics::Counters;
-use crate::client::{Client, ClientView, Clients, Flow, OutputState, WaitHandle};
+use crate::client::{Client, ClientView, Clients, Flow, OutputProgress, WaitHandle};
 use crate::command::session::Role;
 use crate::data::acl::User;
 use crate::net::resp::Args;
@@ -102,14 +102,16 @@ impl Clients for Connections {
         self.client(id)
     }
 
-    fn output_state(&mut self, id: u64) -> OutputState {
-        let open = self.get(id).filter(|one| one.phase != Phase::Broken);
-        match open.map(|connection| connection.transport.is_sending()) {
-            Some(true) => OutputState::Sending,
-            Some(false) => OutputState::Idle,
-            None if self.entries[index_of(id)].drained_id == Some(id) => OutputState::Drained,
-            None => OutputState::Broken,
+    fn output_progress(&mut self, id: u64) -> OutputProgress {
+        if let Some(connection) = self.get(id) {
+            return OutputProgress::Open(connection.client.marks.first_unsent_seq());
         }
+        let unsent = self.entries[index_of(id)].unsent_at_close;
+        OutputProgress::Closed(
+            unsent
+                .filter(|(closed, _)| *closed == id)
+                .map(|(_, seq)| seq),
+        )
     }
 
     fn take_closed(&mut self) -> Vec<u64> {

@@ -194,8 +194,14 @@ impl Connections {
             return;
         };
         connection.active_tick = tick;
-        let may_continue = connection.phase != Phase::Broken;
-        match connection.transport.on_send(ring, id, result, may_continue) {
+        let (may_continue, marks) = (
+            connection.phase != Phase::Broken,
+            &mut connection.client.marks,
+        );
+        match connection
+            .transport
+            .on_send(ring, id, result, may_continue, marks)
+        {
             Ok(true) => return,
             Ok(false) => {}
             Err(_) => connection.phase = Phase::Broken,

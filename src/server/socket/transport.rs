@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
 use crate::base::limits::TLS_ENCRYPT_BYTES_MAX;
-use crate::client::ZeroCopyValues;
+use crate::client::{Client, ReplyMarks, ZeroCopyValues};
 use crate::net::tls::Session;
 use crate::rt::ring::{Ring, VectoredSend};
 use crate::rt::socket::Socket;
@@ -66,24 +66,25 @@ impl Transport {
         ring.receive_once(self.socket.as_raw_fd(), id);
     }
 
-    /// Swaps `out` into the send buffer and starts a send. Returns false if `out` is empty or a send is in flight.
+    /// Swaps the client's output into the send buffer and starts a send. Returns false if there is none, or a send is in
+    /// flight.
     #[inline]
-    pub fn send(
-        &mut self,
-        ring: &Ring,
-        id: u64,
-        out: &mut Vec<u8>,
-        zero_copy_values: &mut ZeroCopyValues,
-    ) -> bool {
+    pub fn send(&mut self, ring: &Ring, id: u64, client: &mut Client) -> bool {
+        let (out, zero_copy_values, marks) = (
+            &mut client.out,
+            &mut client.zero_copy_values,
+            &mut client.marks,
+        );
         if self.send_in_flight || out.is_empty() {
             return false;
         }
+        marks.on_taken(out.len() + zero_copy_values.bytes());
         if self.session.is_some() {
             self.plaintext.clear();
             self.plaintext.shrink_to(BUFFER_BYTES_RETAINED);
             std::mem::swap(&mut self.plaintext, out);
             self.encrypted_bytes = 0;
-            return self.encrypt_and_send(ring, id);
+            return self.encrypt_and_send(ring, id, marks);
         }
         self.send_buffer.clear();
         self.send_buffer.shrink_to(BUFFER_BYTES_RETAINED);
@@ -92,12 +93,12 @@ impl Transport {
             std::mem::swap(&mut self.zero_copy_values, zero_copy_values);
         }
         self.sent_bytes = 0;
-        self.send_remaining_bytes(ring, id);
+        self.send_remaining_bytes(ring, id, marks);
         true
     }
 
     /// Encrypts and sends the next chunk of `plaintext`. Returns whether a send was started.
-    fn encrypt_and_send(&mut self, ring: &Ring, id: u64) -> bool {
+    fn encrypt_and_send(&mut self, ring: &Ring, id: u64, marks: &mut ReplyMarks) -> bool {
         let end = (self.encrypted_bytes + TLS_ENCRYPT_BYTES_MAX).min(self.plaintext.len());
         let Some(session) = self.session.as_mut().filter(|_| self.encrypted_bytes < end) else {
             return false;
@@ -113,12 +114,32 @@ impl Transport {
             self.socket.shutdown();
             return false;
         }
-        self.send_remaining_bytes(ring, id);
+        self.send_remaining_bytes(ring, id, marks);
         true
     }
 
-    fn send_remaining_bytes(&mut self, ring: &Ring, id: u64) {
+    /// The bytes of the replies that the client cannot have got. With TLS, it may have got any part of a chunk whose send
+    /// has begun.
+    #[inline]
+    fn unreadable_bytes(&self) -> usize {
+        match self.session {
+            Some(_) => self.plaintext.len() - self.encrypted_bytes,
+            None => self.unsent_bytes(),
+        }
+    }
+
+    fn send_remaining_bytes(&mut self, ring: &Ring, id: u64, marks: &mut ReplyMarks) {
         self.send_in_flight = true;
+        let left_bytes = self.unreadable_bytes();
+        let held_bytes = match self.session {
+            None if self.zero_copy_values.is_empty() => left_bytes - marks.send_length(left_bytes),
+            _ => 0,
+        };
+        marks.before_send(if self.session.is_some() {
+            left_bytes
+        } else {
+            held_bytes
+        });
         if !self.zero_copy_values.is_empty() {
             let slices = self
                 .zero_copy_values
@@ -133,7 +154,7 @@ impl Transport {
         unsafe {
             ring.send(
                 self.socket.as_raw_fd(),
-                &self.send_buffer[self.sent_bytes..],
+                &self.send_buffer[self.sent_bytes..self.send_buffer.len() - held_bytes],
                 id,
             )
         };
@@ -149,9 +170,13 @@ impl Transport {
         id: u64,
         result: io::Result<usize>,
         may_continue: bool,
+        marks: &mut ReplyMarks,
     ) -> io::Result<bool> {
         self.send_in_flight = false;
         self.sent_bytes += result?;
+        if self.sent_bytes > 0 {
+            marks.on_sent(self.unreadable_bytes());
+        }
         if !self.zero_copy_values.is_empty()
             && self.sent_bytes == self.send_buffer.len() + self.zero_copy_values.bytes()
         {
@@ -162,9 +187,9 @@ impl Transport {
         }
         if self.sent_bytes < self.send_buffer.len() + self.zero_copy_values.bytes() && may_continue
         {
-            self.send_remaining_bytes(ring, id);
+            self.send_remaining_bytes(ring, id, marks);
         } else if may_continue {
-            self.encrypt_and_send(ring, id);
+            self.encrypt_and_send(ring, id, marks);
         }
         Ok(self.send_in_flight)
     }

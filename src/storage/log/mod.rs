@@ -50,6 +50,8 @@ use futures::future::LocalBoxFuture;
 use crate::base::error::Fatal;
 use crate::base::limits;
 
+pub(crate) use shutdown_marker::kernel_boot_id;
+
 /// A record's log id: its term, the leader that proposed it, and its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct Position {

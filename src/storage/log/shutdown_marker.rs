@@ -282,7 +282,7 @@ fn parse(text: &str) -> Option<MarkerContent> {
 }
 
 /// The kernel's boot id. If it is unreadable, every start conservatively counts as a new boot.
-fn kernel_boot_id() -> String {
+pub(crate) fn kernel_boot_id() -> String {
     match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
         Ok(id) => id.trim().to_owned(),
         Err(_) => format!("unknown-{}", crate::base::clock::now_us()),

@@ -309,6 +309,43 @@ fn a_stopping_node_confirms_its_last_pops_and_a_flush_drops_unconfirmed_ones() {
 }
 
 #[test]
+fn a_returned_element_keeps_the_expiry_of_its_key() {
+    let mut cluster = start_cluster(3, &[]);
+    let mut client = cluster.connect(0);
+    let lines = [
+        "RPUSH lasting a",
+        "EXPIRE lasting 1000",
+        "ZADD set 1 a",
+        "EXPIRE set 1000",
+        "RPUSH plain a",
+        "RPUSH brief a",
+    ];
+    client.pipeline(&lines).unwrap();
+    let expiry = client.run("PEXPIRETIME lasting");
+    let pops = [
+        "PEXPIRE brief 500",
+        "LPOP brief",
+        "LMPOP 2 none lasting LEFT",
+        "ZPOPMIN set",
+        "LPOP plain",
+    ];
+    let (popper, leader, followers) = log_without_quorum(&mut cluster, &pops);
+    drop(popper);
+    std::thread::sleep(Duration::from_millis(1100));
+    cluster.start(followers[0], &[]);
+    eventually("the pops to run", || calls(&cluster, leader, "lpop") == 2);
+    eventually("the elements to go back", || {
+        cluster.try_run(leader, "EXISTS lasting set plain") == Some(integer(3))
+    });
+    let mut client = cluster.connect(leader);
+    assert_eq!(client.run("PEXPIRETIME lasting"), expiry);
+    assert!(client.run("TTL set").int() > 0);
+    assert_eq!(client.run("TTL plain"), integer(-1));
+    assert_eq!(client.run("EXISTS brief"), integer(0));
+    cluster.expect_equal_digests();
+}
+
+#[test]
 fn pops_of_a_client_that_has_disconnected_are_undone() {
     let mut cluster = start_cluster(1, &[]);
     fill(&cluster, 0);

@@ -15,5 +15,6 @@ mod reads;
 mod replay_memory;
 mod restarts;
 mod shards;
+mod unsent_pops;
 mod visibility;
 mod wakeups;

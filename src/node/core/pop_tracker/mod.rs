@@ -6,9 +6,13 @@
 //! - Every reply to a tracked request passes through [`PopTracker::complete`], wherever the command ran.
 //! - An id is either confirmed or returned, never both. A blocked client's retries share an id until one of them has an
 //!   unknown outcome.
+//! - A pop is confirmed once its client may have the whole reply (`client/reply_marks.rs`). Until a send has the end of
+//!   that reply, or the log has the pop's return, its id is in the journal (`storage/pop_journal.rs`).
 //! - The limits on each connection's outstanding replies and output bound the state.
 
 mod settlements;
+
+use std::collections::{BTreeMap, VecDeque};
 
 use foldhash::HashMap;
 
@@ -18,12 +22,13 @@ use crate::base::error::ErrorCode;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, Feature};
-use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputState};
+use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputProgress, is_seq_before};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
 use crate::command::{Flags, Spec};
 use crate::net::resp::{Args, Failure, Span, decode_unavailable, encode_unavailable};
 use crate::shard::{Caller, POP_TRACKER_CLIENT, ResumedWait};
+use crate::storage::pop_journal::PopJournal;
 
 use settlements::PopRef;
 
@@ -40,9 +45,6 @@ struct TrackedRequest {
     started_ms: u64,
     /// The slot of the first argument.
     slot: u16,
-    /// Under `pop-redelivery`, a pop is confirmed only once the socket has its reply. Otherwise the output buffer is
-    /// enough: the client of a connection that breaks later may have read the reply.
-    awaits_socket: bool,
     /// The client gets an error instead of the reply.
     is_reply_replaced: bool,
     /// `None` for a pop of one key that cannot block.
@@ -58,23 +60,9 @@ struct KeptCommand {
 
 /// A pop whose reply holds elements, but has not been sent.
 struct RepliedPop {
-    client: u64,
     seq: u32,
     pop: PopRef,
     reply_bytes: usize,
-    awaits_socket: bool,
-    stage: ReplyStage,
-}
-
-/// Where an unsent reply is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReplyStage {
-    /// It waits for earlier replies, or for all voters.
-    Slot,
-    /// In the client's output buffer.
-    Buffer,
-    /// In the send that is in flight.
-    Transport,
 }
 
 #[derive(Default)]
@@ -83,11 +71,30 @@ pub struct PopTracker {
     requests: HashMap<(u64, u32), TrackedRequest>,
     /// The last pop id. The first is random, which keeps cores, nodes and restarts apart.
     last_pop_id: Option<u64>,
-    unsent: Vec<RepliedPop>,
+    /// By client id, in the order of the replies. No queue is empty for longer than an iteration.
+    unsent: BTreeMap<u64, VecDeque<RepliedPop>>,
+    journal: PopJournal,
+    /// The ids and slots of the pops that the previous process left unsent.
+    inherited: Vec<(u64, u16)>,
     pub settlements: Settlements,
 }
 
 impl PopTracker {
+    pub fn new((journal, inherited): (PopJournal, Vec<(u64, u16)>)) -> PopTracker {
+        PopTracker {
+            journal,
+            inherited,
+            ..PopTracker::default()
+        }
+    }
+
+    /// Call it once the node accepts writes.
+    pub fn return_pops_of_previous_process(&mut self) {
+        for (id, slot) in std::mem::take(&mut self.inherited) {
+            self.settlements.add_undelivered(PopRef { id, slot });
+        }
+    }
+
     /// Starts following a pop or blocking command. It is the last one in `commands`, at offset `start`; a pop gets its
     /// id there.
     #[inline]
@@ -112,7 +119,6 @@ impl PopTracker {
             pop_id,
             started_ms: clock::monotonic_ms(),
             slot: slot_of(mutation::first_argument(bytes).unwrap_or_default()),
-            awaits_socket: catalog.redelivers_pops(),
             is_reply_replaced: false,
             command: is_kept.then(|| {
                 Box::new(KeptCommand {
@@ -122,6 +128,7 @@ impl PopTracker {
                 })
             }),
         };
+        request.record_in(&self.journal);
         client.tracked_requests += 1;
         self.requests.insert((caller.client, caller.seq), request);
     }
@@ -163,6 +170,7 @@ impl PopTracker {
             && let Some(id) = request.pop_id.replace(next_id)
         {
             request.return_pop(id, &mut self.settlements);
+            request.record_in(&self.journal);
             if let Some(command) = &mut request.command {
                 replace_pop_id(&mut command.bytes, next_id);
             }
@@ -179,7 +187,10 @@ impl PopTracker {
 
     /// Stops following the request of a client that has gone, and that will get no reply.
     pub fn forget(&mut self, caller: &Caller) {
-        self.requests.remove(&(caller.client, caller.seq));
+        let request = self.requests.remove(&(caller.client, caller.seq));
+        if let Some(id) = request.and_then(|request| request.pop_id) {
+            self.journal.remove(id);
+        }
     }
 
     /// Passes the reply that `write` appends to the caller's `client`, if it is still connected. Returns the reply's
@@ -206,7 +217,9 @@ impl PopTracker {
         write: &mut dyn FnMut(&mut Vec<u8>),
     ) -> usize {
         if caller.client == POP_TRACKER_CLIENT {
-            self.settlements.on_write_done(caller.seq, &encoded(write));
+            for pop in self.settlements.on_write_done(caller.seq, &encoded(write)) {
+                self.journal.remove(pop.id);
+            }
             return 0;
         }
         let request = self.requests.remove(&(caller.client, caller.seq));
@@ -235,6 +248,7 @@ impl PopTracker {
         (id, request): (u64, &TrackedRequest),
         write: &mut dyn FnMut(&mut Vec<u8>),
     ) -> usize {
+        let buffered_bytes = client.out.len() + client.zero_copy_values.bytes();
         let mut outcome = None;
         let reply_bytes = client.complete_request(caller, &mut |out| {
             let start = out.len();
@@ -242,24 +256,32 @@ impl PopTracker {
             outcome = Some(request.outcome(&out[start..]));
         });
         match outcome.unwrap_or_else(|| request.outcome(&encoded(write))) {
-            PopOutcome::Nothing => {}
+            PopOutcome::Nothing => self.journal.remove(id),
             PopOutcome::Unknown => request.return_pop(id, &mut self.settlements),
             PopOutcome::Popped { slot } => {
-                let (pop, is_output) = (PopRef { id, slot }, client.has_output_reply(caller.seq));
-                match is_output && !request.awaits_socket {
-                    true => self.settlements.add_delivered(pop, reply_bytes),
-                    false => self.unsent.push(RepliedPop {
-                        client: caller.client,
-                        seq: caller.seq,
-                        pop,
-                        reply_bytes,
-                        awaits_socket: request.awaits_socket,
-                        stage: if is_output {
-                            ReplyStage::Buffer
-                        } else {
-                            ReplyStage::Slot
+                let (pop, seq) = (PopRef { id, slot }, caller.seq);
+                let is_output = client.has_output_reply(seq);
+                if client.marks.has_socket {
+                    let end = client.marks.position(buffered_bytes + reply_bytes);
+                    client
+                        .marks
+                        .mark((seq, id), is_output.then_some(end), &self.journal);
+                } else {
+                    self.journal.remove(id);
+                }
+                if is_output && !client.marks.has_socket {
+                    self.settlements.add_delivered(pop, reply_bytes);
+                } else {
+                    let unsent = self.unsent.entry(caller.client).or_default();
+                    let index = unsent.partition_point(|older| is_seq_before(older.seq, seq));
+                    unsent.insert(
+                        index,
+                        RepliedPop {
+                            seq,
+                            pop,
+                            reply_bytes,
                         },
-                    }),
+                    );
                 }
             }
         }
@@ -276,8 +298,9 @@ impl PopTracker {
     ) -> usize {
         let mut reply = encoded(write);
         let outcome = request.outcome(&reply);
-        if outcome != PopOutcome::Nothing {
-            request.return_pop(id, &mut self.settlements);
+        match outcome {
+            PopOutcome::Nothing => self.journal.remove(id),
+            _ => request.return_pop(id, &mut self.settlements),
         }
         let Some(client) = client else {
             return 0;
@@ -295,9 +318,9 @@ impl PopTracker {
     #[cold]
     pub fn on_reply_replaced(&mut self, caller: &Caller) {
         let key = (caller.client, caller.seq);
-        for replied in self
-            .unsent
-            .extract_if(.., |pop| (pop.client, pop.seq) == key)
+        if let Some(unsent) = self.unsent.get_mut(&caller.client)
+            && let Some(index) = unsent.iter().position(|pop| pop.seq == caller.seq)
+            && let Some(replied) = unsent.remove(index)
         {
             self.settlements.add_undelivered(replied.pop);
         }
@@ -314,38 +337,24 @@ impl PopTracker {
             return;
         }
         let settlements = &mut self.settlements;
-        self.unsent.retain_mut(|replied| {
-            match replied.advance(clients) {
-                Some(true) => settlements.add_delivered(replied.pop, replied.reply_bytes),
-                Some(false) => settlements.add_undelivered(replied.pop),
-                None => return true,
+        self.unsent.retain(|client, unsent| {
+            let (first_unsent, is_closed) = match clients.output_progress(*client) {
+                OutputProgress::Open(seq) => (seq, false),
+                OutputProgress::Closed(seq) => (seq, true),
+                OutputProgress::Dropped => (unsent.front().map(|pop| pop.seq), true),
+            };
+            let is_sent =
+                |pop: &mut RepliedPop| first_unsent.is_none_or(|seq| is_seq_before(pop.seq, seq));
+            while let Some(sent) = unsent.pop_front_if(is_sent) {
+                settlements.add_delivered(sent.pop, sent.reply_bytes);
             }
-            false
+            if is_closed {
+                unsent
+                    .drain(..)
+                    .for_each(|lost| settlements.add_undelivered(lost.pop));
+            }
+            !unsent.is_empty()
         });
-    }
-}
-
-impl RepliedPop {
-    /// Follows the reply up to the coming flush. Returns whether it counts as delivered, once that is known.
-    fn advance(&mut self, clients: &mut impl Clients) -> Option<bool> {
-        let output = clients.output_state(self.client);
-        match output {
-            OutputState::Drained => return Some(true),
-            OutputState::Broken => return Some(false),
-            OutputState::InProcess | OutputState::Idle | OutputState::Sending => {}
-        }
-        if self.stage == ReplyStage::Slot && clients.client(self.client)?.has_output_reply(self.seq)
-        {
-            self.stage = ReplyStage::Buffer;
-        }
-        match (self.stage, output) {
-            (ReplyStage::Buffer, _) if !self.awaits_socket => return Some(true),
-            (ReplyStage::Buffer, OutputState::InProcess) => return Some(true),
-            (ReplyStage::Buffer, OutputState::Idle) => self.stage = ReplyStage::Transport,
-            (ReplyStage::Transport, OutputState::Idle) => return Some(true),
-            _ => {}
-        }
-        None
     }
 }
 
@@ -381,15 +390,34 @@ impl TrackedRequest {
     /// Returns the pop in every Raft group that has one of its keys.
     #[cold]
     fn return_pop(&self, id: u64, settlements: &mut Settlements) {
-        let mut add = |slot| settlements.add_undelivered(PopRef { id, slot });
+        self.with_slots(|slots| {
+            slots
+                .iter()
+                .for_each(|&slot| settlements.add_undelivered(PopRef { id, slot }))
+        });
+    }
+
+    #[inline]
+    fn record_in(&self, journal: &PopJournal) {
+        if let Some(id) = self.pop_id {
+            self.with_slots(|slots| journal.record(id, slots));
+        }
+    }
+
+    /// Calls `act` with the distinct slots of the command's keys.
+    #[inline]
+    fn with_slots(&self, act: impl FnOnce(&[u16])) {
         let Some(command) = &self.command else {
-            return add(self.slot);
+            return act(&[self.slot]);
         };
-        let mut spans = Vec::new();
+        let (mut spans, mut slots) = (Vec::new(), Vec::new());
         let args = command.args(&mut spans);
         command
             .spec
-            .for_each_key(args, |index| add(slot_of(args.get(index))));
+            .for_each_key(args, |index| slots.push(slot_of(args.get(index))));
+        slots.sort_unstable();
+        slots.dedup();
+        act(&slots);
     }
 }
 

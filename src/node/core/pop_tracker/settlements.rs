@@ -118,10 +118,14 @@ impl Settlements {
         }
     }
 
-    pub(super) fn on_write_done(&mut self, seq: u32, reply: &[u8]) {
-        let write = self.writes.remove(&seq);
-        self.failed
-            .extend(write.filter(|_| !reply.starts_with(b"+")));
+    /// Returns the pops that the write has returned.
+    pub(super) fn on_write_done(&mut self, seq: u32, reply: &[u8]) -> Vec<PopRef> {
+        match self.writes.remove(&seq) {
+            Some(write) if !reply.starts_with(b"+") => self.failed.push(write),
+            Some((Verdict::Return, pops)) => return pops,
+            Some((Verdict::Confirm, _)) | None => {}
+        }
+        Vec::new()
     }
 
     fn start_write(&mut self, verdict: Verdict, core: usize, pops: &[PopRef]) -> SettlementWrite {
