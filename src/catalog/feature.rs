@@ -119,7 +119,8 @@ pub enum Feature {
     ComputedChannels,
     /// `notify-keyspace-events` and `CLIENT PAUSE` hold for the whole cluster.
     ClusterWideClients,
-    /// Unless they are set, `keyspace-scope` is `cluster` and `ordered-pipelines` is `yes`.
+    /// Unless they are set, `keyspace-scope` is `cluster` and `ordered-pipelines` is `yes`. A pop keeps its key's expiry,
+    /// and `WATCH` of an absent key ignores the deletion of other keys.
     OneServerByDefault,
 }
 
