@@ -87,13 +87,16 @@ impl CatalogChange {
         std::str::from_utf8(row.value.as_ref()?).ok()?.parse().ok()
     }
 
-    /// The lowest cluster version that supports all settings in this change, and its mark of a restore.
+    /// The lowest cluster version that supports the shared rows in this change.
     pub fn required_version(&self) -> u16 {
         let rows = self.rows.iter().filter(|row| row.table == Table::Settings);
         let names = rows.filter_map(|row| std::str::from_utf8(&row.name).ok());
         let versions = names.map(super::version_of_setting);
         let mark = self.partition_row(RESTORING_ROW);
         let versions = versions.chain(mark.map(|_| Feature::MarkedRestores.version()));
+        let mut of_clients = super::clients::ROWS.iter();
+        let of_clients = of_clients.find_map(|name| self.partition_row(name));
+        let versions = versions.chain(of_clients.map(|_| Feature::ClusterWideClients.version()));
         versions.max().unwrap_or(super::version::FIRST)
     }
 

@@ -41,6 +41,7 @@
 
 mod causes;
 mod change;
+mod clients;
 mod code_index;
 pub mod directory;
 mod dropped_writes;
@@ -73,7 +74,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::base::config::{Durability, Eviction};
+use crate::base::config::{Durability, Eviction, KeyspaceEvents};
 use crate::base::history::History;
 use crate::base::slot_set::SlotSet;
 use crate::data::acl::Users;
@@ -81,6 +82,7 @@ use crate::data::value::{BloomParameters, Digest, EncodingLimits};
 
 pub use causes::GroupPosition;
 pub use change::{CatalogChange, Row};
+pub use clients::{ClusterPause, PauseStep};
 pub use dropped_writes::DroppedWrites;
 pub use feature::Feature;
 pub use handover::{SplitAttempt, SplitDecision};
@@ -90,8 +92,8 @@ pub use owned_slots::ServedSlots;
 pub use restored::{RESTORE_USER, UNFINISHED_RESTORE};
 pub use scripts::Script;
 pub use settings::{
-    MoveLimits, ScriptLimits, UndeclaredKeys, belongs_in_backup, is_former_default,
-    version_of_setting,
+    KEYSPACE_EVENTS_SETTING, MoveLimits, ScriptLimits, UndeclaredKeys, belongs_in_backup,
+    is_former_default, version_of_setting,
 };
 pub use source::{Source, SourcePhase, SourcePosition};
 pub use transactions::{Attempt, AttemptId, Decision, Lock};
@@ -163,6 +165,7 @@ pub struct Catalog {
     generation: u32,
     restored_ms: u64,
     is_restoring: bool,
+    pause: ClusterPause,
     /// See [`Catalog::incomplete_keys_error`].
     incomplete_keys_error: Option<&'static str>,
     history: Arc<History>,
@@ -193,6 +196,7 @@ impl Default for Catalog {
             generation: 0,
             restored_ms: 0,
             is_restoring: false,
+            pause: ClusterPause::default(),
             incomplete_keys_error: None,
             history: Arc::default(),
             users: OnceLock::new(),
@@ -535,6 +539,9 @@ impl Catalog {
         self.generation = self.partition_row_value(handover::GENERATION_ROW) as u32;
         self.restored_ms = self.partition_row_value(restored::RESTORED_ROW);
         self.is_restoring = self.partition_row_value(restored::RESTORING_ROW) > 0;
+        self.pause = ClusterPause::read(self);
+        let inherited = self.partition_row_value(clients::INHERITED_EVENTS_ROW);
+        settings.inherited_events = KeyspaceEvents::from_bits(inherited as u32);
         self.history = Arc::new(self.read_history());
         if self.is_partitioned() {
             // A cluster partitioned into several Raft groups supports neither `REPLICAOF` nor eventually consistent

@@ -12,6 +12,7 @@
 //! | `planned` | During bootstrap: the number of groups into which this group's slots must still be divided. |
 //! | `revision`, `flushed` | Version counters of the state that all groups share. See `shared.rs`. |
 //! | `restoring`, `restored` | See `restored.rs`. |
+//! | `pause-*`, `notify` | See `clients.rs`. |
 //! | `runs` | See `history.rs`. |
 //! | all other rows | The progress of a split or forced recovery. See `handover.rs`. |
 
@@ -46,6 +47,7 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
     ]
     .contains(&name)
         || super::handover::is_known_row(name)
+        || super::clients::ROWS.contains(&name)
 }
 
 /// This group's slots and the state of its unowned keys, parsed once because requests check them.

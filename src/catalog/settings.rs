@@ -1,10 +1,12 @@
 //! The settings that are replicated to all nodes, and how their values are parsed and formatted.
 
-use crate::base::config::{Durability, Eviction};
+use crate::base::config::{Durability, Eviction, KeyspaceEvents};
 use crate::base::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
 use crate::data::value::{BloomParameters, EncodingLimits};
 
 use super::{Feature, version};
+
+pub const KEYSPACE_EVENTS_SETTING: &str = "notify-keyspace-events";
 
 /// The parsed settings.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,6 +25,9 @@ pub(super) struct Settings {
     /// `keyspace-scope` has a row, so it also holds on nodes with `follower-mode redirect`.
     pub is_scope_set: bool,
     pub orders_pipelines: bool,
+    /// See [`Catalog::keyspace_events`](super::Catalog::keyspace_events).
+    pub keyspace_events: Option<KeyspaceEvents>,
+    pub inherited_events: KeyspaceEvents,
 }
 
 impl Settings {
@@ -216,6 +221,17 @@ const SETTINGS: &[Setting] = &[
         format: |settings| settings.min_durability.0.to_string(),
     },
     Setting {
+        name: KEYSPACE_EVENTS_SETTING,
+        parse: |settings, text| {
+            settings.keyspace_events = text.parse().ok();
+            settings.keyspace_events.is_some()
+        },
+        format: |settings| {
+            let classes = settings.keyspace_events;
+            classes.unwrap_or(settings.inherited_events).to_string()
+        },
+    },
+    Setting {
         name: "ordered-pipelines",
         parse: |settings, text| {
             settings.orders_pipelines = text == "yes";
@@ -322,6 +338,7 @@ const SETTINGS_SINCE_V4: &[&str] = &[
 /// The cluster version from which a setting may be written to the catalog.
 pub fn version_of_setting(name: &str) -> u16 {
     match name {
+        KEYSPACE_EVENTS_SETTING => Feature::ClusterWideClients.version(),
         _ if SETTINGS_SINCE_V4.contains(&name) => version::FOURTH,
         _ if SETTINGS_SINCE_V3.contains(&name) => version::THIRD,
         _ if SETTINGS_SINCE_V2.contains(&name) => version::SECOND,

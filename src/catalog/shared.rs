@@ -26,7 +26,11 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
         Table::Scripts => value
             .and_then(Script::decode)
             .is_some_and(|script| script.is_from_script_load),
-        Table::Partition => name == SCRIPT_FLUSH_REVISION_ROW || name == RESTORING_ROW,
+        Table::Partition => {
+            name == SCRIPT_FLUSH_REVISION_ROW
+                || name == RESTORING_ROW
+                || super::clients::ROWS.contains(&name)
+        }
         Table::Cluster
         | Table::Memory
         | Table::Moves

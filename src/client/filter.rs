@@ -1,4 +1,4 @@
-//! The filters of `CLIENT LIST` and `CLIENT KILL`: those of Redis and those of Valkey.
+//! The filters of `CLIENT LIST` and `CLIENT KILL`: those of Redis, those of Valkey, and `LOCAL`.
 
 use crate::base::limits::DATABASES;
 use crate::command::session::Role;
@@ -44,21 +44,23 @@ pub struct ClientFilter {
     /// Each condition, and whether it must hold or must not.
     conditions: Vec<(Condition, bool)>,
     skipped_id: Option<u64>,
+    /// `LOCAL yes`: only the clients of this node.
+    pub is_local: bool,
 }
 
 impl ClientFilter {
-    pub fn by_id(id: u64) -> ClientFilter {
-        ClientFilter::only(Condition::Ids(vec![id]))
+    pub fn by_ids(ids: Vec<u64>) -> ClientFilter {
+        ClientFilter::only(Condition::Ids(ids))
     }
 
-    pub fn by_address(address: &[u8]) -> ClientFilter {
+    fn by_address(address: &[u8]) -> ClientFilter {
         ClientFilter::only(Condition::Address(String::from_utf8_lossy(address).into()))
     }
 
     fn only(condition: Condition) -> ClientFilter {
         ClientFilter {
             conditions: vec![(condition, true)],
-            skipped_id: None,
+            ..ClientFilter::default()
         }
     }
 
@@ -68,9 +70,12 @@ impl ClientFilter {
     /// An option is unknown, or its value is missing or invalid.
     pub fn parse(args: Args<'_>, own_id: u64) -> Result<ClientFilter, Error> {
         let is_kill = args.is(1, "kill");
+        if is_kill && args.len() == 3 {
+            return Ok(ClientFilter::by_address(args.get(2)));
+        }
         let mut filter = ClientFilter {
-            conditions: Vec::new(),
             skipped_id: is_kill.then_some(own_id),
+            ..ClientFilter::default()
         };
         let mut words = args.iter_from(2).peekable();
         while let Some(word) = words.next() {
@@ -79,6 +84,8 @@ impl ClientFilter {
             match option {
                 "skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skipped_id = Some(own_id),
                 "skipme" if value.eq_ignore_ascii_case(b"no") => filter.skipped_id = None,
+                "local" if value.eq_ignore_ascii_case(b"yes") => filter.is_local = true,
+                "local" if value.eq_ignore_ascii_case(b"no") => filter.is_local = false,
                 "id" => {
                     let mut ids = vec![parse_id(value, is_kill)?];
                     while let Some(word) = words.next_if(|word| parse_option(word).is_none()) {
@@ -170,7 +177,7 @@ fn parse_option(word: &[u8]) -> Option<(&'static str, bool)> {
     let word = word.to_ascii_lowercase();
     let (word, others): (_, &[&str]) = match word.strip_prefix(b"not-") {
         Some(rest) => (rest, &[]),
-        None => (&word[..], &["idle", "maxage", "skipme"]),
+        None => (&word[..], &["idle", "local", "maxage", "skipme"]),
     };
     let mut options = NEGATABLE_OPTIONS.iter().chain(others);
     let option = options.find(|option| option.as_bytes() == word)?;

@@ -48,11 +48,25 @@ impl Docs {
                 "module|list" if !Feature::ModuleTypes.is_in(version) => {
                     "Returns an empty list, because quorate loads no modules."
                 }
+                name if !Feature::ClusterWideClients.is_in(version) => {
+                    summary_for_one_node(name).unwrap_or(spec.summary)
+                }
                 _ => spec.summary,
             },
             complexity: spec.complexity,
         }
     }
+}
+
+/// The summaries from before these commands reached all nodes.
+fn summary_for_one_node(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "client|id" => "Reports the number that identifies this connection on its node.",
+        "client|kill" => "Disconnects this node's clients that match an address or filters.",
+        "client|list" => "Describes this node's clients, one per line.",
+        "client|pause" => "Holds back all commands, or only writes, on this node for a given time.",
+        _ => return None,
+    })
 }
 
 /// Commands that Redis deprecates: the name, the Redis version that deprecated it, and what to use instead.

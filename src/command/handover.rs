@@ -117,7 +117,7 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
-fn apply_catalog_change(
+pub(super) fn apply_catalog_change(
     context: &mut Context<'_>,
     change: impl FnOnce(&Catalog) -> Option<CatalogChange>,
 ) -> Outcome<'static> {

@@ -20,7 +20,7 @@ pub fn help(container: &str) -> Reply<'static> {
 pub(super) fn help_at_version(container: &str, version: u16) -> Reply<'static> {
     type LinesByContainer = Vec<(&'static str, Vec<String>)>;
     static LINES_BY_VERSION: LazyLock<[LinesByContainer; 2]> = LazyLock::new(|| {
-        [version::SECOND, version::THIRD].map(|version| {
+        [version::SECOND, version::NEWEST].map(|version| {
             CLIENT_COMMANDS
                 .iter()
                 .filter(|spec| !spec.subcommands.is_empty())

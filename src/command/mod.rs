@@ -28,6 +28,7 @@
 mod access;
 pub mod acl_replies;
 mod blocking;
+pub mod clients;
 mod confinement;
 mod context;
 pub mod cross_group;

@@ -15,7 +15,7 @@
 //! | `arg...` | an argument that may repeat |
 //! | `KEYWORD=arg+...` | an argument that may repeat together with its keyword |
 //!
-//! `syntax_v1.txt` and `syntax_v2.txt` have the lines that were different up to cluster versions 1 and 2. Scripts can
+//! The files `syntax_vN.txt` have the lines that were different up to cluster version N. Scripts can
 //! read the syntax through `COMMAND DOCS`, so it must stay the same at those versions.
 //!
 //! The `since` field of an argument is omitted. Clients use it only to hide arguments that are newer than the server,
@@ -40,6 +40,7 @@ pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
     let files = [
         (version::FIRST, include_str!("syntax_v1.txt")),
         (version::SECOND, include_str!("syntax_v2.txt")),
+        (version::FOURTH, include_str!("syntax_v4.txt")),
     ];
     let files = files.into_iter().filter(|(last, _)| version <= *last);
     let mut earlier = files.flat_map(|(_, text)| text.lines());

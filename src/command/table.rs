@@ -23,6 +23,7 @@
 //! | 700-749 | ACL users |
 //! | 750-759 | steps of transactions that span Raft groups |
 //! | 760-769 | placeholders that represent custom commands in the Raft log |
+//! | 770-779 | the state of the clients of all nodes |
 //! | 790-799 | replication from and to Redis |
 //! | 800-839 | JSON |
 //! | 840-859 | Bloom filters |
@@ -71,6 +72,7 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     super::fan_out::SPECS,
     super::wait_parts::SPECS,
     super::cross_group::SPECS,
+    super::clients::SPECS,
     replicaof::SPECS,
     scripting::SPECS,
     pubsub::SPECS,

@@ -122,14 +122,16 @@ impl PeerDispatcher {
             | PeerCall::PollKeyEvents
             | PeerCall::BackupCut
             | PeerCall::GroupReserved => self.dispatch_group_call(call, &request),
-            PeerCall::RenewUserLease | PeerCall::SettleUsers => {
-                self.dispatch_lease_call(call, from, &request)
-            }
+            PeerCall::RenewUserLease
+            | PeerCall::SettleUsers
+            | PeerCall::QueryClients
+            | PeerCall::AttachRedirect
+            | PeerCall::PollRedirects => self.dispatch_node_call(call, from, &request),
         }
     }
 
-    /// A member of this group may call before it has learned the cluster's id.
-    fn dispatch_lease_call(&self, call: PeerCall, from: u64, request: &Bytes) -> Response {
+    /// For the calls from any node. A member of this group may call before it has learned the cluster's id.
+    fn dispatch_node_call(&self, call: PeerCall, from: u64, request: &Bytes) -> Response {
         let Some(groups) = self.groups.get().and_then(Weak::upgrade) else {
             return ready(error("this node is starting or stopping"));
         };
@@ -142,6 +144,9 @@ impl PeerDispatcher {
         let grantor = groups.user_leases.grantor.clone();
         match call {
             PeerCall::RenewUserLease => Box::pin(grantor.serve_renewal(from, body)),
+            PeerCall::QueryClients => Box::pin(groups.clients.clone().serve_query(body)),
+            PeerCall::AttachRedirect => ready(groups.clients.redirects.serve_attach(&body)),
+            PeerCall::PollRedirects => Box::pin(groups.clients.redirects.clone().serve_poll(body)),
             _ => Box::pin(grantor.serve_settlement(body)),
         }
     }

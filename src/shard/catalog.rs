@@ -100,6 +100,7 @@ impl Shard {
             {
                 self.key_drop_progress = KeyDropProgress::default();
             }
+            host.follow_settings(&catalog);
             self.catalog = catalog;
         }
     }
@@ -124,6 +125,7 @@ impl Shard {
         match next.apply(args.get(1)) {
             Ok(()) => {
                 self.report_new_generation(&next, version, host);
+                host.follow_settings(&next);
                 self.catalog = Arc::new(next);
             }
             Err(reason) => self.fatal_error = Some(reason),

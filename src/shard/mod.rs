@@ -61,6 +61,7 @@ mod waiting;
 mod wakeup;
 mod worker;
 mod worklist;
+mod write_ban;
 
 #[cfg(test)]
 pub(crate) mod tests;

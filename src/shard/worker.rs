@@ -17,7 +17,7 @@ use crate::base::slot::{ShardSet, slot_of};
 use crate::catalog::{Catalog, ServedSlots};
 use crate::command::{
     ConfinementCache, Context, Dataset, KeyScope, Renames, Rng, Spec, Visibility, by_id, custom,
-    for_each_db_key, is_rejected_while_replicating, mutation,
+    for_each_db_key, mutation,
 };
 use crate::data::keyspace::{
     AccessTracking, ChangeSink, CompactionPace, CompactionProgress, EvictionPool, Keyspace,
@@ -38,6 +38,7 @@ use super::snapshot::RunningSnapshot;
 use super::subrequests::{SubrequestOutputs, SubrequestResults};
 use super::unowned::{KeyDropProgress, needs_finished_key_drop};
 use super::waiting::WaitState;
+use super::write_ban::WriteBan;
 
 /// One core's part of the keyspace, with the state needed to run commands on it in log order.
 pub struct Shard {
@@ -118,9 +119,7 @@ pub struct Shard {
     pub(super) spans: Vec<Span>,
     /// The keyspace's unconfirmed pops while a pop runs, because its reply borrows the keyspace. Otherwise empty.
     pub(super) detached_pops: UnconfirmedPops,
-    /// The cluster version, if the cluster replicates from another server (`REPLICAOF`) during the current delivery.
-    /// Client writes are then rejected by the rules of that version.
-    cluster_version_if_replica: Option<u16>,
+    pub(super) write_ban: Option<WriteBan>,
     /// The slots that this Raft group serves during the current delivery. `None` unless the cluster has several groups.
     pub(super) served_slots: Option<ServedSlots>,
     /// Whether `keyspace-scope` was `cluster` at the start of the current delivery.
@@ -206,7 +205,7 @@ impl Shard {
             is_interrupted: false,
             spans: Vec::new(),
             detached_pops: UnconfirmedPops::new(),
-            cluster_version_if_replica: None,
+            write_ban: None,
             served_slots: None,
             is_cluster_scope: false,
             redirects: false,
@@ -535,13 +534,11 @@ impl Shard {
 
     /// Runs the rest of `delivery`. Returns false if it must wait for another shard or the next iteration.
     fn run_delivery(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
+        host.follow_settings(&self.catalog);
         if !std::mem::replace(&mut self.cursor.has_started, true) {
             // These values are read once per delivery so that all shards agree on them: a catalog change takes effect
             // with the next delivery.
-            self.cluster_version_if_replica = self
-                .catalog
-                .has_active_source()
-                .then(|| self.catalog.version());
+            self.write_ban = WriteBan::at(&self.catalog, delivery.now_ms);
             self.is_cluster_scope = self.catalog.is_cluster_scope();
             if self.served_slots.as_ref() != self.catalog.served_slots() {
                 self.served_slots = self.catalog.served_slots().cloned();
@@ -574,8 +571,8 @@ impl Shard {
                 );
                 match self.check_slots(&command) {
                     Some(decline) => self.reject_or_forward(&command, decline, host),
-                    None if self.is_write_on_replica(&command) => {
-                        self.reject_write_on_replica(&command, host)
+                    None if self.is_banned_write(&command) => {
+                        self.reject_banned_write(&command, host)
                     }
                     None => self.execute(&command, &mut [], host),
                 }
@@ -641,15 +638,6 @@ impl Shard {
             cursor.write_offset += length;
             cursor.write_ordinal += 1;
         }
-    }
-
-    /// Whether the command is a client's write while the cluster is a replica of another server.
-    #[inline]
-    pub(super) fn is_write_on_replica(&self, command: &Command<'_>) -> bool {
-        self.cluster_version_if_replica.is_some_and(|version| {
-            !command.caller.is_some_and(|caller| caller.is_read)
-                && is_rejected_while_replicating(command.spec, command.bytes, version)
-        })
     }
 
     /// Whether the command touches a lent slot, or the whole shard is suspended.

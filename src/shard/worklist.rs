@@ -208,7 +208,7 @@ impl Shard {
         let command =
             Command::from_delivery(delivery, batch, ordinals, caller, (header, spec, bytes));
         let decline = self.check_slots(&command);
-        if decline.is_some() || self.is_write_on_replica(&command) {
+        if decline.is_some() || self.is_banned_write(&command) {
             // If another Raft group serves a slot, a single shard forwards all commands for that slot, so that they
             // stay in order.
             let replier = match decline.map(|decline| decline.placement) {
@@ -218,7 +218,7 @@ impl Shard {
             match decline {
                 _ if replier != self.id => {}
                 Some(decline) => self.reject_or_forward(&command, decline, host),
-                None => self.reject_write_on_replica(&command, host),
+                None => self.reject_banned_write(&command, host),
             }
             if matches!(item.work, WorkKind::Subrequest { .. }) && caller.is_some() {
                 self.subrequest_outputs.rejected_ordinals.push(item.ordinal);

@@ -143,6 +143,9 @@ impl Listener<'_> {
             Role::Tracking => drop(self.request("CLIENT TRACKING ON").await?),
             Role::Subscriber => {
                 self.request("CONFIG SET notify-keyspace-events K$").await?;
+                // The reply does not wait long for a node that cannot catch up with its log.
+                let setting = self.request("CONFIG GET notify-keyspace-events").await?;
+                format!("{setting:?}").contains("$K").then_some(())?;
                 drop(
                     self.session
                         .send(&[format!("PSUBSCRIBE __keyspace@0__:{prefix}*")]),

@@ -98,6 +98,11 @@ impl KeyspaceEvents {
         KeyspaceEvents(bits)
     }
 
+    #[inline]
+    pub fn union(self, other: KeyspaceEvents) -> KeyspaceEvents {
+        KeyspaceEvents(self.0 | other.0)
+    }
+
     pub fn without(self, class: EventClass) -> KeyspaceEvents {
         KeyspaceEvents(self.0 & !(class as u32))
     }

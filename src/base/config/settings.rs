@@ -135,7 +135,10 @@ impl Config {
                     .retain(|(name, _)| name != directive.name);
                 let line = (directive.name.to_string(), value.format());
                 self.proposed_cluster_settings.push(line);
-                return Ok(());
+                // This one is also the node's own, until the catalog has a value.
+                if directive.id != Some(Name::NotifyKeyspaceEvents) {
+                    return Ok(());
+                }
             }
             _ if directive.id == Some(Name::Appendfsync) => {
                 self.set_appendfsync(&value);

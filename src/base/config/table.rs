@@ -427,7 +427,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::Hz, "hz", "10", int(0, i32::MAX as i64), Ignored("background tasks have their own intervals"), "Frequency of Redis' background tasks."),
     directive(Name::LatencyMonitorThreshold, "latency-monitor-threshold", "0", time(MILLISECOND, 0, i64::MAX), Runtime, "Threshold of the latency monitor (LATENCY LATEST) in milliseconds; 0 disables it."),
     directive(Name::LatencyTracking, "latency-tracking", "yes", Flag, Fixed("it is always on"), "Per-command latency histograms."),
-    directive(Name::NotifyKeyspaceEvents, "notify-keyspace-events", "\"\"", ValueKind::KeyspaceEvents, Runtime, "Keyspace notification classes, in Redis' letters; empty: none."),
+    directive(Name::NotifyKeyspaceEvents, "notify-keyspace-events", "\"\"", ValueKind::KeyspaceEvents, ClusterWide, "Keyspace notification classes, in Redis' letters; empty: none."),
     directive(Name::TrackingTableMaxKeys, "tracking-table-max-keys", "1000000", int(0, i64::MAX), Runtime, "Maximum number of keys tracked for client-side caching; 0: no limit."),
     directive(Name::EnableDebugCommand, "enable-debug-command", "no", Word(&["no", "yes", "local"]), Startup, "Who may use DEBUG; local: clients on loopback or the Unix socket."),
 ];

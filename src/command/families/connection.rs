@@ -150,7 +150,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "client|id",
             2,
             SESSION_FLAGS,
-            "Reports the number that identifies this connection on its node.",
+            "Reports the number that identifies this connection in the cluster.",
         )
     },
     Spec {
@@ -171,7 +171,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "client|list",
             -2,
             ADMIN_FLAGS,
-            "Describes this node's clients, one per line.",
+            "Describes the clients of all nodes, one per line.",
         )
     },
     Spec {
@@ -182,7 +182,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "client|kill",
             -3,
             ADMIN_FLAGS,
-            "Disconnects this node's clients that match an address or filters.",
+            "Disconnects the clients of all nodes that match an address or filters.",
         )
     },
     Spec {
@@ -252,7 +252,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "client|pause",
             -3,
             ADMIN_FLAGS,
-            "Holds back all commands, or only writes, on this node for a given time.",
+            "Holds back all commands, or only writes, on all nodes for a given time.",
         )
     },
     Spec {

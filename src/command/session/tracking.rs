@@ -1,5 +1,7 @@
 //! A connection's `CLIENT TRACKING` settings for client-side caching.
 
+use std::num::NonZeroU64;
+
 /// The keys for which a connection gets invalidations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TrackingMode {
@@ -23,9 +25,11 @@ pub struct Redirect {
     /// The core that serves the target, and the target's key in that core's table of clients.
     pub core: usize,
     pub client: u64,
+    /// If another node serves the target: the route that carries invalidations there.
+    pub route: Option<NonZeroU64>,
 }
 
-/// The state of the search for a `REDIRECT` target across all cores.
+/// The state of the search for a `REDIRECT` target across all cores and nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectLookup {
     /// Some cores have not responded yet.

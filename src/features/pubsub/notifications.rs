@@ -7,7 +7,7 @@
 
 use std::collections::HashSet;
 
-use crate::base::config::{Config, EventClass, KeyspaceEvents};
+use crate::base::config::{EventClass, KeyspaceEvents};
 use crate::command::{Group, Spec, keeps_ttl};
 use crate::data::keyspace::{Change, Event, EventSet};
 use crate::data::value::Text;
@@ -175,14 +175,19 @@ impl NotificationSettings {
 
 impl PubSub {
     /// Applies `notify-keyspace-events`.
-    pub fn configure(&mut self, config: &Config) {
-        self.notifications = NotificationSettings::new(config.keyspace_events());
+    pub fn set_notification_classes(&mut self, classes: KeyspaceEvents) {
+        self.notifications = NotificationSettings::new(classes);
     }
 
     /// The keyspace events that commands have to report.
     #[inline]
     pub fn required_key_events(&self) -> EventSet {
         self.notifications.events
+    }
+
+    #[inline]
+    pub fn notification_classes(&self) -> KeyspaceEvents {
+        self.notifications.classes
     }
 
     /// Whether `notify-keyspace-events` is on.

@@ -81,7 +81,7 @@ impl<'a> TrackingOptions<'a> {
 
 impl Tracking {
     /// Handles `CLIENT TRACKING ON|OFF [option ..]`. With `REDIRECT`, it calls `find_target` to look up the target
-    /// client id on all cores, and returns `Flow::Retry` until every core has responded.
+    /// client id on all cores and nodes, and returns `Flow::Retry` until they have responded.
     ///
     /// # Errors
     /// With `BCAST`, the user's ACL rules do not allow reading every key that starts with the given prefixes.
@@ -175,6 +175,7 @@ impl Tracking {
                     session_id,
                     core: self.core,
                     client: view.id,
+                    route: None,
                 });
             }
         });

@@ -7,6 +7,7 @@ use crate::net::resp::{Protocol, encode_array_header, encode_bulk, encode_int};
 
 use super::exchange::Tracking;
 use super::message::{ClientRef, Invalidation, RedirectedInvalidation, TrackingMessage};
+use super::peers::{PeerInvalidation, notify_undelivered};
 use super::prefixes::ChangedKeys;
 
 impl Tracking {
@@ -88,6 +89,11 @@ impl Tracking {
             return;
         };
         if let Some(redirect) = client.session.tracking.redirect {
+            if let Some(route) = redirect.route {
+                let tracker = ClientRef::new(self.core, id);
+                let message = PeerInvalidation::new(redirect, tracker, invalidation.clone());
+                return self.for_peers.push((route.get(), message));
+            }
             self.pending_redirects
                 .add_to(redirect.core)
                 .push(RedirectedInvalidation {
@@ -130,6 +136,7 @@ impl Tracking {
                 return (!broken.is_empty()).then_some(TrackingMessage::RedirectBroken(broken));
             }
             TrackingMessage::RedirectBroken(ids) => notify_broken_redirects(&ids, clients),
+            TrackingMessage::Undelivered(one) => notify_undelivered(&one, clients),
         }
         None
     }
@@ -142,22 +149,25 @@ fn deliver_redirected(
 ) -> Vec<u64> {
     let mut broken = Vec::new();
     for redirect in redirected {
-        let Some(client) = clients.client_for_push(redirect.target_client, 0) else {
-            broken.push(redirect.tracking_client);
-            continue;
-        };
-        let session = &client.session;
-        // In RESP2 only a subscriber can receive messages.
-        if session.protocol == Protocol::Resp3 || session.role == Role::Subscriber {
-            let message = redirect.invalidation.encode(session.protocol);
-            push_to_client(redirect.target_client, &message, clients);
+        match clients.client_for_push(redirect.target_client, 0) {
+            Some(_) => push_invalidation(redirect.target_client, &redirect.invalidation, clients),
+            None => broken.push(redirect.tracking_client),
         }
     }
     broken
 }
 
+/// Writes an invalidation to the redirect target `id`. In RESP2 only a subscriber can receive it.
+pub(super) fn push_invalidation(id: u64, invalidation: &Invalidation, clients: &mut impl Clients) {
+    if let Some(session) = clients.client(id).map(|client| &client.session)
+        && (session.protocol == Protocol::Resp3 || session.role == Role::Subscriber)
+    {
+        push_to_client(id, &invalidation.encode(session.protocol), clients);
+    }
+}
+
 /// Notifies connections of this core that their redirect target has closed.
-fn notify_broken_redirects(ids: &[u64], clients: &mut impl Clients) {
+pub(super) fn notify_broken_redirects(ids: &[u64], clients: &mut impl Clients) {
     for id in ids {
         let Some(client) = clients.client(*id) else {
             continue;

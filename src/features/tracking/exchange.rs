@@ -17,6 +17,7 @@ use super::flags::TrackingFlags;
 use super::message::{
     ClientRef, Invalidation, PendingInvalidations, RedirectedInvalidation, TrackingMessage,
 };
+use super::peers::PeerInvalidation;
 use super::prefixes::TrackingClients;
 use super::table::{KeyWithReaders, TableLimits, TrackingTable};
 
@@ -37,6 +38,8 @@ pub struct Tracking {
     pub(super) pending_invalidations: PerCore<PendingInvalidations>,
     /// Pending messages for `REDIRECT` targets on each core, including this one.
     pub(super) pending_redirects: PerCore<Vec<RedirectedInvalidation>>,
+    /// Pending messages for `REDIRECT` targets on other nodes, each with its route.
+    pub(super) for_peers: Vec<(u64, PeerInvalidation)>,
     /// Every tracking connection of this core must drop its whole cache.
     pub(super) invalidate_all: bool,
     /// When all client caches were last invalidated because the node was cut off from a quorum, in Unix ms.
@@ -82,6 +85,7 @@ impl Tracking {
             closed: Vec::new(),
             pending_invalidations: PerCore::new(layout.cores),
             pending_redirects: PerCore::new(layout.cores),
+            for_peers: Vec::new(),
             invalidate_all: false,
             last_isolation_flush_ms: None,
         }

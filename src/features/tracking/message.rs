@@ -5,6 +5,8 @@ use std::sync::Arc;
 use crate::net::resp::{Protocol, encode_array_header, encode_bulk};
 use crate::shard::Caller;
 
+use super::peers::PeerInvalidation;
+
 /// The channel on which RESP2 subscribers receive invalidations.
 const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -13,7 +15,7 @@ const CLIENT_ID_BITS: u32 = 56;
 
 /// Identifies a connection within the node, by its core and its client id there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientRef(u64);
+pub struct ClientRef(pub(super) u64);
 
 impl ClientRef {
     pub fn new(core: usize, client: u64) -> ClientRef {
@@ -54,6 +56,8 @@ pub enum TrackingMessage {
     Redirected(Vec<RedirectedInvalidation>),
     /// The ids of connections on the receiving core whose redirect targets have closed.
     RedirectBroken(Vec<u64>),
+    /// The same for a target on another node.
+    Undelivered(PeerInvalidation),
 }
 
 /// Pending invalidations for one core's connections.

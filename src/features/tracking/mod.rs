@@ -1,7 +1,7 @@
 //! Client-side caching (`CLIENT TRACKING`). Each core has one [`Tracking`].
 //!
 //! Every node applies every write and sends invalidations to its own connections, so tracking needs no messages between
-//! the nodes of a Raft group; for other groups' keys, see `remote.rs`.
+//! the nodes of a Raft group. For other groups' keys, see `remote.rs`; for a `REDIRECT` to another node, `peers.rs`.
 //!
 //! The core that runs a key's shard records the connections that have read the key. When the key changes, each
 //! of them gets one invalidation, and the record is removed. In `BCAST` mode a connection gets an invalidation for
@@ -28,6 +28,7 @@ mod exchange;
 mod flags;
 mod message;
 mod observer;
+mod peers;
 mod prefixes;
 mod remote;
 mod table;
@@ -37,3 +38,4 @@ pub use exchange::{Tracking, TrackingStats};
 pub use flags::TrackingFlags;
 pub use message::{ClientRef, TrackingMessage};
 pub use observer::INVALIDATING_EVENTS;
+pub use peers::PeerInvalidation;

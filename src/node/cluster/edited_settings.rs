@@ -138,6 +138,7 @@ impl EditedSettings {
             name: REQUIREPASS.into(),
             value: Some(hash.to_string().into_bytes()),
         });
+        own.rows.extend(initial.keyspace_events.clone());
         own.rows.extend(password.clone());
         let stored = meta.get(KEY).filter(|_| !is_new).unwrap_or_default();
         if let Some((rows, history)) = split(&stored)

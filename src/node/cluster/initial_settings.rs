@@ -19,7 +19,9 @@ use bytes::Bytes;
 use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::escape;
-use crate::catalog::{Catalog, CatalogChange, Feature, Row, Table, version};
+use crate::catalog::{
+    Catalog, CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, Row, Table, version,
+};
 use crate::command::{ConfiguredUsers, users};
 use crate::raft::response::{parse_error, unsupported};
 use crate::raft::{Member, PeerCall};
@@ -42,6 +44,8 @@ const ALONE_AND_HAS_ROWS: u8 = 2;
 
 pub struct InitialSettings {
     pub(super) own: CatalogChange,
+    /// The line `notify-keyspace-events`. It is no part of a bootstrap, since the cluster inherits it from every node.
+    pub(super) keyspace_events: Option<Row>,
     /// Those of all nodes of the bootstrap, if they are more.
     adopted: RefCell<Option<CatalogChange>>,
 }
@@ -49,6 +53,8 @@ pub struct InitialSettings {
 impl InitialSettings {
     pub fn new(config: &Config, users: &ConfiguredUsers) -> InitialSettings {
         let mut own = CatalogChange::from_settings(config.lines_for_all());
+        let is_inherited = |row: &mut Row| row.name == KEYSPACE_EVENTS_SETTING.as_bytes();
+        let keyspace_events = own.rows.extract_if(.., is_inherited).last();
         // Earlier releases ignored the settings of Bloom filters, so these must not keep a cluster from starting.
         if !Feature::ModuleTypes.is_in(config.cluster_version_max().min(version::supported())) {
             own.rows.retain(|row| !row.name.starts_with(b"bf-"));
@@ -64,6 +70,7 @@ impl InitialSettings {
         );
         InitialSettings {
             own,
+            keyspace_events,
             adopted: RefCell::default(),
         }
     }

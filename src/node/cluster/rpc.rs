@@ -179,12 +179,14 @@ impl Rpc {
         vec![OK, state].into()
     }
 
-    /// Kills the functions, or the scripts, that the other members of this group run.
-    pub async fn kill_peer_scripts(&self, is_function: bool) -> KillOutcome {
-        let own_id = self.group.state().node_id;
+    /// Kills the functions, or the scripts, that `nodes` run.
+    pub async fn kill_peer_scripts(
+        &self,
+        nodes: impl IntoIterator<Item = NodeAddress>,
+        is_function: bool,
+    ) -> KillOutcome {
         let request = Bytes::from(vec![PeerCall::KillScripts as u8, is_function.into()]);
-        let others = self.members().into_iter().filter(|(id, _)| *id != own_id);
-        let calls = others.map(|(_, address)| {
+        let calls = nodes.into_iter().map(|address| {
             let call = self.transport.call(&address, request.clone());
             net::with_timeout(Duration::from_millis(SCRIPT_KILL_TIMEOUT_MS), call)
         });

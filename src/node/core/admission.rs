@@ -1,12 +1,12 @@
 //! Admission control: the conditions under which this core delays or rejects client requests. `request::admit` checks
 //! each request against them.
 //!
-//! `CLIENT PAUSE` affects only this node. On the leader it also suspends the removal of expired keys, which reads treat
-//! as absent anyway.
+//! A `CLIENT PAUSE` comes from the catalog. On a single node, and below cluster version 5, it is the node's own. On the
+//! leader it also suspends eviction and the removal of expired keys, which reads treat as absent anyway.
 
 use crate::base::clock;
 use crate::base::config::{Config, FollowerMode};
-use crate::catalog::{Catalog, version};
+use crate::catalog::{Catalog, ClusterPause, version};
 use crate::rt::memory;
 
 use super::oom::OomGuard;
@@ -19,6 +19,10 @@ pub struct AdmissionState {
     /// This node is a witness: it votes, but stores no keys.
     is_witness: bool,
     pause: Option<Pause>,
+    /// `None` once it has ended.
+    cluster_pause: Option<ClusterPause>,
+    /// Requests that were postponed during a pause are due for another attempt, since they may wait for something else.
+    pub is_retry_due: bool,
     pub oom: OomGuard,
     /// This node has just lost the leadership, and its Sentinel clients may not know it yet.
     pub awaits_switch_master: bool,
@@ -35,7 +39,7 @@ pub struct AdmissionState {
     pub last_http_warning_ms: u64,
 }
 
-/// A `CLIENT PAUSE` in effect.
+/// A `CLIENT PAUSE` of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pause {
     /// The end of the pause, on the monotonic clock.
@@ -50,6 +54,8 @@ impl AdmissionState {
             redirects_to_leader: false,
             is_witness: config.is_witness(),
             pause: None,
+            cluster_pause: None,
+            is_retry_due: false,
             oom: OomGuard::default(),
             awaits_switch_master: false,
             has_long_script: false,
@@ -77,6 +83,8 @@ impl AdmissionState {
             catalog.version() < version::supported().max(version::NEWEST);
         self.has_source = catalog.has_active_source();
         self.is_restoring = catalog.is_restoring();
+        self.cluster_pause = Some(catalog.pause());
+        self.end_pause_when_due();
     }
 
     /// Whether the cluster replicates from an external server (`REPLICAOF`).
@@ -87,7 +95,7 @@ impl AdmissionState {
     /// Whether no restriction is in effect, so that every command can skip the admission checks.
     #[inline]
     pub fn is_unrestricted(&self) -> bool {
-        let is_restricted = self.pause.is_some() || self.is_witness || self.has_source;
+        let is_restricted = self.is_paused() || self.is_witness || self.has_source;
         !self.redirects_to_leader
             && !is_restricted
             && !self.is_restoring
@@ -108,8 +116,19 @@ impl AdmissionState {
         self.is_witness
     }
 
-    pub fn pause(&self) -> Option<Pause> {
-        self.pause
+    #[inline]
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some() || self.cluster_pause.is_some()
+    }
+
+    /// Whether the pause holds the command `name` although it does not write. No restart ends the cluster's pause, so
+    /// an operator must be able to log in and end it.
+    pub fn pauses_all(&self, name: &str) -> bool {
+        let is_exempt = || matches!(name, "auth" | "hello" | "client|unpause");
+        self.pause.is_some_and(|pause| pause.pauses_all)
+            || self
+                .cluster_pause
+                .is_some_and(|pause| pause.pauses_all && !is_exempt())
     }
 
     /// Merges `pause` into the current one. `None` ends the pause.
@@ -117,17 +136,20 @@ impl AdmissionState {
         self.pause = pause.map(|pause| pause.merge(self.pause));
     }
 
-    /// The remaining time of the pause, if there is one.
+    /// The time until a pause ends, if there is one.
     pub fn pause_ms_left(&self) -> Option<u64> {
-        let until_ms = self.pause?.until_ms;
-        Some(until_ms.saturating_sub(clock::monotonic_ms()))
+        let own = (self.pause).map(|pause| pause.until_ms.saturating_sub(clock::monotonic_ms()));
+        let of_cluster =
+            (self.cluster_pause).map(|pause| pause.end_ms().saturating_sub(clock::now_ms()));
+        own.into_iter().chain(of_cluster).min()
     }
 
     #[inline]
     pub fn end_pause_when_due(&mut self) {
-        if self.pause.is_some() && self.pause_ms_left() == Some(0) {
-            self.pause = None;
-        }
+        self.pause
+            .take_if(|pause| pause.until_ms <= clock::monotonic_ms());
+        self.cluster_pause
+            .take_if(|pause| pause.end_ms() <= clock::now_ms());
     }
 }
 

@@ -152,12 +152,13 @@ pub struct DeferredWork {
     pub checkpoint: CheckpointWork,
 }
 
-/// A connection's change of the ACL users whose write is in flight.
+/// A connection's change of the ACL users, or of cluster-wide settings, whose write is in flight.
 #[derive(Clone, Copy)]
 pub struct PendingUserChange {
     pub id: u64,
     /// An empty reply, which holds back that of the write, in the next slot, until the change is settled.
     pub gate: u32,
+    pub is_of_users: bool,
 }
 
 #[derive(Default)]

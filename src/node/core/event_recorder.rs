@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use crate::base::config::EventClass;
+use crate::base::config::{EventClass, KeyspaceEvents};
 use crate::base::hint::unlikely;
 use crate::command::Spec;
 use crate::command::wait_parts::ReadyKey;
@@ -22,6 +22,7 @@ pub struct EventRecorder {
     /// Set on the Raft core. Another core's later events could overtake a message to itself.
     groups: Option<Rc<Groups>>,
     filter: EventFilter,
+    classes: KeyspaceEvents,
     notifications: NotificationSettings,
     /// The encoded events of each kind that have yet to go to the Raft core.
     batches: [Vec<u8>; EventKind::ALL.len()],
@@ -49,14 +50,19 @@ impl EventRecorder {
         groups.map_or(0, |groups| groups.event_source.backlog_bytes())
     }
 
-    /// Adopts the node's filter. Returns the keyspace events that commands must report for it.
+    /// Adopts the node's filter. Returns the keyspace events that commands must report for it. This node's classes,
+    /// `own`, are recorded too, since a listener's poll may not have brought a change of the setting yet.
     #[inline]
-    pub fn refresh(&mut self) -> EventSet {
+    pub fn refresh(&mut self, own: KeyspaceEvents) -> EventSet {
         let filter = self.shared_filter.get();
-        if std::mem::replace(&mut self.filter, filter) != filter {
+        self.filter = filter;
+        let classes = match filter.has(EventKind::Notification) {
+            true => filter.classes().union(own),
+            false => KeyspaceEvents::default(),
+        };
+        if std::mem::replace(&mut self.classes, classes) != classes {
             // A miss occurs only on the node that runs the read, which need not be the source.
-            self.notifications =
-                NotificationSettings::new(filter.classes().without(EventClass::Miss));
+            self.notifications = NotificationSettings::new(classes.without(EventClass::Miss));
         }
         let events = self.notifications.required_key_events();
         match filter.has(EventKind::Invalidation) {

@@ -136,6 +136,8 @@ pub enum ScopeMessage {
     HandedBack(RemoteWait),
     /// From the Raft core: whether the streams of this kind are open.
     Listening(EventKind, bool),
+    /// To the Raft core: invalidations for clients of other nodes, each with its route.
+    Redirected(Vec<(u64, tracking::PeerInvalidation)>),
     /// Notifications of another group may be missing, or would be repeated.
     NotificationGap,
 }

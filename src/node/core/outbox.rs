@@ -149,9 +149,21 @@ impl Outboxes {
         self.costs.configure(config);
         self.acl_log_len_max = config.acl_log_len_max();
         self.scripts.configure(config);
-        self.pubsub.configure(config);
+        self.pubsub
+            .set_notification_classes(config.keyspace_events());
         self.tracking.set_keys_max(config.tracked_keys_max());
         self.refresh_observers();
+    }
+
+    /// Applies the catalog's `notify-keyspace-events`.
+    #[inline]
+    pub fn follow_settings(&mut self, catalog: &Catalog) {
+        let before = self.pubsub.notification_classes();
+        let classes = catalog.keyspace_events(before);
+        if classes != before {
+            self.pubsub.set_notification_classes(classes);
+            self.refresh_observers();
+        }
     }
 
     /// Updates `wanted_events` according to whether this node has tracking clients or Redis replicas. Call it before
@@ -168,7 +180,9 @@ impl Outboxes {
                 .union(tracking::INVALIDATING_EVENTS),
             (_, Some(_)) => self.pubsub.required_key_events().union(CHANGE_FEED_EVENTS),
         };
-        self.wanted_events = self.wanted_events.union(self.events.refresh());
+        self.wanted_events = self
+            .wanted_events
+            .union(self.events.refresh(self.pubsub.notification_classes()));
         if self.psync.is_active() {
             self.wanted_events = self.wanted_events.union(EventSet::CHANGES_AND_PROPAGATION);
         }
@@ -308,6 +322,9 @@ impl Outboxes {
 
     pub(in crate::node) fn flush(&mut self, counters: &mut Counters) {
         self.send_events();
+        if let Some(redirected) = self.tracking.take_for_peers() {
+            self.send_to_raft_core(ScopeMessage::Redirected(redirected).into());
+        }
         if self.layout.cores == 1 {
             return self.pubsub.mark_sent_to_cores();
         }
@@ -498,6 +515,11 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
             change_buffer.record_new_owners(origin, before, after);
         }
+    }
+
+    #[inline]
+    fn follow_settings(&mut self, catalog: &Catalog) {
+        self.outbox.follow_settings(catalog);
     }
 
     fn on_new_generation(&mut self, origin: ChangeOrigin, catalog: &Catalog) {

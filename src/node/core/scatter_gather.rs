@@ -17,13 +17,14 @@ use crate::client::{ClientFilter, SourceLinkStatus};
 use crate::command::session::Redirect;
 use crate::features::eventual::{self, ReplicaStats};
 use crate::features::pubsub::{ChannelCounts, CountsQuery, PeerResponder, SubscriptionStats};
-use crate::features::tracking::TrackingStats;
+use crate::features::tracking::{PeerInvalidation, TrackingStats};
 use crate::net::resp::Failure;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{ClusterChange, ClusterView};
+use crate::node::groups::clients::{NodeAnswer, NodeQuery};
 use crate::node::health::Survey;
 use crate::node::raft_core::SaveKind;
 use crate::psync::{ReplicaView, SyncOutput, SyncRequest};
@@ -56,7 +57,15 @@ pub enum CoreRequest {
     RefreshUsers,
     /// Raft core: wait until the committed changes of the ACL users hold on every node.
     SettleUsers,
-    /// Start or end a client pause.
+    /// Raft core: a request that involves the other nodes.
+    AllNodes(ClusterRequest),
+    /// Respond once the shard has applied its deliveries, and the core has adopted the resulting catalog.
+    AdoptCatalog,
+    /// Respond once the writes that are in flight have run.
+    Drain,
+    /// Deliver another node's invalidations to their `REDIRECT` targets.
+    Invalidate(Arc<[PeerInvalidation]>),
+    /// Start or end a client pause of this node.
     Pause(Option<Pause>),
     /// Reset the statistics.
     ResetStats,
@@ -134,6 +143,31 @@ pub enum CoreRequest {
     },
 }
 
+/// See `groups/clients/`.
+#[derive(Debug, Clone)]
+pub enum ClusterRequest {
+    /// Ask the other nodes about their clients.
+    Ask(NodeQuery),
+    /// Wait until the nodes have the committed settings.
+    CatchUp,
+    Pause {
+        timeout_ms: u64,
+        pauses_all: bool,
+    },
+    Unpause,
+}
+
+/// An `AdoptCatalog` or a `Drain` that has no response yet.
+pub struct PendingWait {
+    /// The core and the id of the request.
+    pub requester: (usize, u64),
+    pub drains: bool,
+    /// The clients that may still have a write in flight, each with the sequence number of its first later reply.
+    pub busy_clients: Vec<(u64, u32)>,
+    /// On the monotonic clock.
+    pub until_ms: u64,
+}
+
 /// A core's response to a [`CoreRequest`].
 #[derive(Debug)]
 pub enum CoreResponse {
@@ -146,6 +180,8 @@ pub enum CoreResponse {
     Count(usize),
     /// The requested connection, if the responding core has it.
     Client(Option<Redirect>),
+    /// The invalidations whose targets have closed.
+    Undelivered(Vec<PeerInvalidation>),
     Cluster(Box<ClusterView>, Box<Topology>),
     Survey(Arc<Survey>),
     /// The number of other nodes that have acknowledged the connection's writes.
@@ -245,6 +281,7 @@ pub struct ScatterGather {
     /// its origin core and id. Their number is bounded in the same way as that of `scans`.
     pub(in crate::node) postponed_requests: Vec<(usize, u64, Box<CoreRequest>)>,
     pub(in crate::node) task_responses: TaskResponses,
+    pub(in crate::node) waits: Vec<PendingWait>,
 }
 
 /// Responses that this core's background tasks produced, each with its destination core and request id. Bounded by the
@@ -311,7 +348,11 @@ pub enum Continuation {
     ConfigSet,
     /// On the Raft core: the cores have answered a `RefreshUsers`, for which a task waits.
     UsersRefreshed(UnboundedSender<()>),
-    /// Release the reply to a change of the ACL users.
+    /// On the Raft core: the cores have answered a query for which a task waits.
+    Answer(UnboundedSender<NodeAnswer>),
+    /// `CLIENT PAUSE` of this node. Its reply waits for a `Drain` on all cores.
+    Paused,
+    /// Release the reply to a change of the ACL users or of a cluster-wide setting.
     UsersSettled,
     /// `WAIT`, `WAITAOF`
     Acks(ReplicaWait),

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use crate::base::hint::unlikely;
-use crate::catalog::Catalog;
 use crate::catalog::saved_users::SavedUsers;
+use crate::catalog::{Catalog, KEYSPACE_EVENTS_SETTING};
 use crate::client::{Client, Clients};
 use crate::command::handover::RECORD_RUN_ID;
 use crate::command::session::Role;
@@ -20,6 +20,7 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::groups::user_leases::{UsersPosition, lease_clock_ms};
 use crate::node::order::submission::internal_caller;
+use crate::node::request::peer_clients::poll_waits;
 use crate::node::request::scope;
 use crate::node::request::user_lease::settle_user_changes;
 use crate::node::request::witness::subscribers_refused_by_cluster;
@@ -53,7 +54,10 @@ impl Engine {
             self.catalog = catalog;
             return;
         }
-        self.config.follow(catalog.settings());
+        let classes = catalog.keyspace_events(self.config.keyspace_events());
+        let classes = (KEYSPACE_EVENTS_SETTING, classes.to_string());
+        self.config.follow(catalog.settings().chain([classes]));
+        self.outbox.follow_settings(&catalog);
         self.admission.on_catalog_change(&catalog);
         self.outbox.pubsub.clear_publish_detector_cache();
         if let Some(raft) = &self.raft {
@@ -205,6 +209,9 @@ impl Engine {
         }
         if unlikely(!self.deferred.clients_with_changed_user.is_empty()) {
             self.recheck_blocked_clients(clients);
+        }
+        if unlikely(!self.scatter_gather.waits.is_empty()) {
+            poll_waits(self, clients);
         }
         if unlikely(!self.deferred.user_changes.is_empty()) {
             settle_user_changes(self, clients);

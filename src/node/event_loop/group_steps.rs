@@ -8,12 +8,13 @@ use crate::base::hint::unlikely;
 use crate::base::slot::Placement;
 use crate::client::{Clients, INTERNAL_CLIENT, WaitHandle};
 use crate::command::{decode_queued_command, placement_in_scope};
-use crate::features::tracking::ClientRef;
+use crate::features::tracking::{ClientRef, TrackingMessage};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
 use crate::node::groups::events::{EventKind, KeyEvent, RefreshedCores};
 use crate::node::groups::{ForwardedCommandReply, GroupOutput, no_peer_port};
+use crate::node::request::peer_clients::ask_cores;
 use crate::node::request::scope;
 use crate::shard::connection_order::ConnectionOrder;
 use crate::shard::{BatchOrigin, Caller, ForwardedCommand, Handback, Shard};
@@ -239,6 +240,7 @@ impl Engine {
         let other_members = self.status.degraded.other_data_members;
         (groups.server.reservations).tick(self.memory_limit_bytes(), other_members);
         groups.tick(self.outbox.psync.views(0, self.now_ms).len());
+        groups.clients.tick(self.config.keyspace_events());
         if let Some(routes) = groups.gossip.take_changed_routes() {
             for core in 0..self.layout.cores {
                 self.outbox.send(core, Message::Routes(routes.clone()));
@@ -271,6 +273,7 @@ impl Engine {
             (ScopeMessage::Events(kind, batch), Some(groups)) => {
                 groups.event_source.publish_events(kind, &batch)
             }
+            (ScopeMessage::Redirected(all), Some(groups)) => groups.clients.redirects.send(all),
             (ScopeMessage::EntriesSkipped, Some(groups)) => groups.event_source.end_event_streams(),
             (ScopeMessage::StartWait(wait), None) => {
                 let refusal = ForwardedCommandReply::failed(wait.caller, no_peer_port());
@@ -330,6 +333,12 @@ impl Engine {
                 (0..self.layout.cores).for_each(|core| {
                     out.send(core, ScopeMessage::Listening(kind, is_listening).into())
                 });
+            }
+            GroupOutput::AskCores(query, answer) => ask_cores(self, query, answer),
+            GroupOutput::Undelivered(all) => {
+                for one in all {
+                    out.send(one.tracker.core(), TrackingMessage::Undelivered(one).into());
+                }
             }
             GroupOutput::RefreshUsers(cores, done) => {
                 let first = self.layout.core_of(0);

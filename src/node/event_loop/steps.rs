@@ -45,7 +45,12 @@ impl Engine {
 
     /// Whether a `CLIENT PAUSE` is in effect.
     pub fn is_paused(&self) -> bool {
-        self.admission.pause().is_some()
+        self.admission.is_paused()
+    }
+
+    /// Whether to dispatch the postponed requests again. During a pause, that is so once per tick.
+    pub fn take_postponed_retry(&mut self) -> bool {
+        !self.is_paused() || std::mem::take(&mut self.admission.is_retry_due)
     }
 
     /// Starts serving on all cores, once the node's state is recovered.
@@ -60,6 +65,7 @@ impl Engine {
     #[cold]
     pub fn tick(&mut self) {
         allocator::run_periodic_maintenance();
+        self.admission.is_retry_due = true;
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample(self.layout.cores);
@@ -237,10 +243,11 @@ impl Engine {
         let raft = self.raft.as_ref();
         let sequencer_delay = raft.and_then(|raft| raft.sequencer.next_delay());
         let pause = self.admission.pause_ms_left().map(Duration::from_millis);
-        // Poll every millisecond while waiting for memory to be freed, or for another core to save the ACL users,
-        // because neither event wakes this core.
-        let polls =
-            self.admission.oom.last_wait_ms == self.now_ms || self.user_source.is_holding_replies();
+        // Poll every millisecond while waiting for memory to be freed, for another core to save the ACL users, or
+        // for writes to drain, because these events need not wake this core.
+        let polls = self.admission.oom.last_wait_ms == self.now_ms
+            || self.user_source.is_holding_replies()
+            || !self.scatter_gather.waits.is_empty();
         let poll = polls.then_some(Duration::from_millis(1));
         let earliest = sequencer_delay
             .into_iter()

@@ -19,6 +19,7 @@
 //! | `events` | brings other groups' key events to this node's blocked, tracking and subscribed clients |
 //! | `mirror` | copies the shared catalog from the first group, which owns slot 0 |
 //! | `user_leases` | makes a change of the users hold on every node, also in a cluster of one group |
+//! | `clients`, `client_query` | let `CLIENT LIST`, `PAUSE` and their relatives reach every node, also in a cluster of one group |
 //! | `usage` | tracks shard sizes, and client commands that a split would affect |
 //!
 //! Invariants
@@ -59,6 +60,8 @@
 
 mod caller;
 mod calls;
+mod client_query;
+pub mod clients;
 pub mod cuts;
 pub mod events;
 mod fan_out;
@@ -106,6 +109,7 @@ use crate::shard::ForwardedCommand;
 
 use caller::GossipCaller;
 use calls::Forwarding;
+use clients::ClusterClients;
 use cuts::Cuts;
 
 pub use events::GroupOutput;
@@ -146,6 +150,7 @@ pub struct Groups {
     pub event_source: Rc<EventSource>,
     pub event_listener: Rc<EventListener>,
     pub user_leases: UserLeases,
+    pub clients: Rc<ClusterClients>,
     pub waits: Rc<RemoteWaits>,
     pub splits: Rc<Splits>,
     pub unowned: Rc<UnownedKeys>,
@@ -183,6 +188,7 @@ impl Groups {
         let groups = Rc::new(Groups {
             server: ForwardedCommandServer::new(&node, &gossip, &locks, &mirror),
             transactions: Transactions::new(&node, &gossip, &forwarding, &resolver),
+            clients: ClusterClients::new(&node, &output, &leader_calls, &user_leases.settler),
             cuts: Cuts::new(&node, &locks),
             event_source: EventSource::new(&node),
             waits: RemoteWaits::new(

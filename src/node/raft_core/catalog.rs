@@ -19,7 +19,8 @@ use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::base::slot::SlotRange;
 use crate::base::{clock, disk};
 use crate::catalog::{
-    Catalog, CatalogChange, Feature, directory, is_former_default, version, version_of_setting,
+    Catalog, CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, directory, is_former_default,
+    version, version_of_setting,
 };
 use crate::command::ConfiguredUsers;
 use crate::node::cluster::edited_settings::EditedSettings;
@@ -262,6 +263,9 @@ impl CatalogProposer {
         self.late_settings.finish();
         self.edited_settings.finish(catalog);
         for (name, text) in self.differing_settings(catalog) {
+            if name == KEYSPACE_EVENTS_SETTING && !catalog.is_keyspace_events_set() {
+                continue;
+            }
             tracing::warn!(
                 "ignoring \"{name} {text}\" in this node's configuration: the cluster-wide value wins; use \
                  CONFIG SET"

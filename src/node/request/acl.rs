@@ -18,13 +18,13 @@ use crate::data::acl::{
     DEFAULT_USER_NAME, Password, hash_password_rule, is_valid_user_name, join_selectors,
 };
 use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_int};
-use crate::node::core::engine::{Engine, PendingUserChange};
+use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 
 use super::admit::acl_log_context;
 use super::audit::log_change;
 use super::handlers::SessionHandlers;
-use super::user_lease::require_user_lease;
+use super::user_lease::{hold_reply_until_settled, require_user_lease};
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("auth", auth),
@@ -151,11 +151,7 @@ fn change_users(
     arguments: &[impl AsRef<[u8]>],
 ) -> Flow {
     let arguments = OwnedArgs::with_empty_name(arguments);
-    if engine.has_other_nodes() {
-        let gate = client.reserve_remote_reply();
-        let changes = &mut engine.deferred.user_changes;
-        changes.push(PendingUserChange { id, gate });
-    }
+    hold_reply_until_settled(engine, client, id, true);
     engine.write_shared_catalog(client, id, command, arguments.args());
     Flow::Continue
 }

@@ -1,7 +1,8 @@
 //! Server administration commands, such as `COMMAND`, `CONFIG`, `INFO`, `SAVE` and `SHUTDOWN`.
 
+use crate::base::config::{Config, ConfigChanges, Name};
 use crate::base::metrics;
-use crate::catalog::{CatalogChange, version_of_setting};
+use crate::catalog::{CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
 use crate::command::acl_replies::config_file_line;
 use crate::command::session::module_list;
@@ -20,6 +21,7 @@ use super::audit::log_change;
 use super::debug::debug;
 use super::handlers::SessionHandlers;
 use super::scope::answers_for_other_groups;
+use super::user_lease::hold_reply_until_settled;
 use super::{acl, save, waiting};
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -129,7 +131,9 @@ fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> F
     let mut config = engine.config.clone();
     // The catalog cannot hold a setting of a later cluster version, so its line keeps its value.
     let lines = engine.config.lines_for_all().iter();
-    let later = lines.filter(|(name, _)| version_of_setting(name) > engine.catalog.version());
+    let later = lines.filter(|(name, _)| {
+        version_of_setting(name) > engine.catalog.version() && name != KEYSPACE_EVENTS_SETTING
+    });
     config.follow(later.map(|(name, value)| (name.as_str(), value.clone())));
     // Every start has parsed these lines.
     let inherited = ConfiguredUsers::read(&config.with_only_inherited_users()).unwrap_or_default();
@@ -148,10 +152,11 @@ fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> F
 /// `CONFIG SET name value ..`
 fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let mut config = engine.config.clone();
-    let changes = match configure::set(request.args, &mut config) {
+    let mut changes = match configure::set(request.args, &mut config) {
         Err(error) => return reply_now(client, Err(error)),
         Ok(changes) => changes,
     };
+    keep_notifications_local(engine, &mut changes);
     let version = engine.catalog.version();
     let mut cluster_wide = changes.cluster_wide.iter();
     if let Some((name, _)) = cluster_wide.find(|(name, _)| version_of_setting(name) > version) {
@@ -169,15 +174,8 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
                     cluster has no eventual databases";
         return reply_now(client, Err(Error::from_static(text)));
     }
-    if config.clients_max() > engine.config.clients_max()
-        && let Some(fitting) = config.clients_fitting(rt::descriptor_budget(), engine.layout.cores)
-        && fitting < config.clients_max()
-    {
-        let text = format!(
-            "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is not able \
-             to handle the specified number of clients, try with {fitting}"
-        );
-        return reply_now(client, Err(Error::new(text)));
+    if let Some(error) = clients_max_error(engine, &config) {
+        return reply_now(client, Err(error));
     }
     let is_local = changes.cluster_wide.is_empty() && changes.password.is_none();
     if !is_local && let Err(flow) = acl::admit_catalog_write(engine, client) {
@@ -236,7 +234,36 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     }
 }
 
-/// `CONFIG SET` of cluster-wide settings, which is replicated through the Raft log like any other write.
+/// The error if `config` raises `maxclients` beyond the limit on open files.
+fn clients_max_error(engine: &Engine, config: &Config) -> Option<Error> {
+    if config.clients_max() <= engine.config.clients_max() {
+        return None;
+    }
+    let fitting = config.clients_fitting(rt::descriptor_budget(), engine.layout.cores)?;
+    (fitting < config.clients_max()).then(|| {
+        Error::new(format!(
+            "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is not able \
+             to handle the specified number of clients, try with {fitting}"
+        ))
+    })
+}
+
+/// Below cluster version 5, `notify-keyspace-events` is a setting of the node.
+fn keep_notifications_local(engine: &Engine, changes: &mut ConfigChanges) {
+    let (catalog, settings) = (&engine.catalog, &mut changes.cluster_wide);
+    let position = (settings.iter()).position(|(name, _)| name == KEYSPACE_EVENTS_SETTING);
+    if let Some(index) = position
+        && catalog.is_initialized()
+        && !catalog.supports(Feature::ClusterWideClients)
+        && !engine.admission.is_witness()
+    {
+        settings.remove(index);
+        changes.local.push(Name::NotifyKeyspaceEvents);
+    }
+}
+
+/// `CONFIG SET` of cluster-wide settings, which is replicated through the Raft log like any other write. Its reply waits
+/// for the other nodes, and the connection's next request for that reply.
 fn set_cluster_wide(
     engine: &mut Engine,
     client: &mut Client,
@@ -244,7 +271,9 @@ fn set_cluster_wide(
     settings: &[(String, String)],
 ) -> Flow {
     let change = OwnedArgs::with_empty_name([CatalogChange::from_settings(settings).to_bytes()]);
+    hold_reply_until_settled(engine, client, id, false);
     engine.write_shared_catalog(client, id, CATALOG_CHANGE_ID, change.args());
+    client.hold_requests_until_idle();
     Flow::Continue
 }
 

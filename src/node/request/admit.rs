@@ -23,6 +23,7 @@ use crate::base::limits::{ARGS_MAX_VERSION_1, NO_QUORUM_TIMEOUT_MS};
 use crate::base::slot::slot_of;
 use crate::catalog::Feature;
 use crate::client::{Client, Flow};
+use crate::command::clients::may_change_data;
 use crate::command::session::Transaction;
 use crate::command::{
     ERROR_REPLY_ID, Flags, Group, Keys, ONCE_ID, READ_ONLY, Route, SOURCE_BATCH_ID, Spec,
@@ -252,8 +253,8 @@ impl Engine {
             Some(transaction) => spec.name == "exec" && transaction.is_pausable,
             None => self.is_pausable(spec, args),
         };
-        let pause = self.admission.pause();
-        let is_held = pause.is_some_and(|pause| pause.pauses_all || writes())
+        let is_held = self.admission.pauses_all(spec.name)
+            || (self.admission.is_paused() && writes())
             || (must_await_switch_master(&self.admission, client) && writes());
         // Pausing a replica's acknowledgements would get it disconnected.
         is_held && !client.session.is_exec_in_progress() && client.replica.is_none()
@@ -261,16 +262,10 @@ impl Engine {
 
     /// Whether `CLIENT PAUSE WRITE` holds a command back.
     pub(super) fn is_pausable(&self, spec: &Spec, args: Args<'_>) -> bool {
-        match spec.name {
-            // In Redis it may store its estimate in the key.
-            "pfcount" => true,
-            // The script cache is replicated here, but is no data, and a reader needs it for `EVALSHA`.
-            "script|load" | "script|flush" => false,
-            _ => {
-                spec.is_publish_command()
-                    || spec.writes() && !declares_no_writes(&self.catalog, spec, args)
-            }
-        }
+        // In Redis, `PFCOUNT` may store its estimate in the key.
+        spec.name == "pfcount"
+            || spec.is_publish_command()
+            || may_change_data(&self.catalog, spec, args)
     }
 
     /// The error for a command that needs a newer cluster version.

@@ -1,15 +1,19 @@
 //! The `CLIENT` subcommands.
 
 use crate::base::clock;
+use crate::catalog::Feature;
 use crate::client::{Client, ClientFilter, Flow, Request, reply_now};
 use crate::command::session::{INVALID_NAME, ReplyMode, is_valid_name};
 use crate::command::{parse_consistency, parse_durability, parse_timeout_ms};
 use crate::net::resp::{Args, Error, Reply};
 use crate::node::core::admission::Pause;
 use crate::node::core::engine::Engine;
-use crate::node::core::scatter_gather::{Continuation, CoreRequest};
+use crate::node::core::scatter_gather::{ClusterRequest, Continuation, CoreRequest};
+use crate::node::groups::clients::NodeQuery;
 
 use super::handlers::SessionHandlers;
+use super::peer_clients::query_all_nodes;
+use super::user_lease::require_user_lease;
 use super::{maintenance, waiting};
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -18,7 +22,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Int(id)))
     }),
     ("client|info", |engine, client, request| {
-        let only = ClientFilter::by_id(client.session.id);
+        let only = ClientFilter::by_ids(vec![client.session.id]);
         engine.query_all_cores(
             client,
             request.id,
@@ -26,16 +30,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
             Continuation::ClientListLines,
         )
     }),
-    (
-        "client|list",
-        |engine, client, request| match parse_filter(engine, client, request.args) {
-            Ok(filter) => {
-                let query = CoreRequest::ListClients(filter);
-                engine.query_all_cores(client, request.id, query, Continuation::ClientListLines)
-            }
-            Err(error) => reply_now(client, Err(error)),
-        },
-    ),
+    ("client|list", list),
     ("client|kill", kill),
     ("client|getname", |_, client, _| {
         let name = &client.session.name;
@@ -68,9 +63,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
         set_reply_mode(client, request.args)
     }),
     ("client|pause", pause),
-    ("client|unpause", |engine, client, request| {
-        engine.change_all_cores(client, request.id, CoreRequest::Pause(None))
-    }),
+    ("client|unpause", unpause),
     ("client|unblock", waiting::unblock),
     ("client|durability", durability),
     ("client|consistency", consistency),
@@ -178,33 +171,84 @@ fn parse_filter(engine: &Engine, client: &Client, args: Args<'_>) -> Result<Clie
     Ok(filter)
 }
 
-/// `CLIENT KILL address` or `CLIENT KILL filter value ..`
-fn kill(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let old_form = request.args.len() == 3;
-    let filter = match old_form {
-        true => Ok(ClientFilter::by_address(request.args.get(2))),
-        false => parse_filter(engine, client, request.args),
-    };
-    match filter {
+/// The words of a command, for the other nodes, unless its filter selects none of their clients.
+fn words_for_peers(filter: &ClientFilter, args: Args<'_>) -> Option<Vec<Vec<u8>>> {
+    // `CLIENT` may have been renamed, which does not matter to the filter.
+    (!filter.is_local).then(|| args.iter_from(0).map(<[u8]>::to_vec).collect())
+}
+
+/// `CLIENT LIST [filter value ..]`
+fn list(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    match parse_filter(engine, client, request.args) {
         Ok(filter) => {
-            let continuation = Continuation::ClientKill { old_form };
-            engine.query_all_cores(
-                client,
-                request.id,
-                CoreRequest::KillClients(filter),
-                continuation,
+            let for_peers = words_for_peers(&filter, request.args).map(NodeQuery::List);
+            let queries = (CoreRequest::ListClients(filter), for_peers);
+            query_all_nodes(
+                engine,
+                (client, request.id),
+                queries,
+                Continuation::ClientListLines,
             )
         }
         Err(error) => reply_now(client, Err(error)),
     }
 }
 
-// CLIENT PAUSE
-//
-// - Every core applies the pause before the reply is sent. Requests admitted earlier still run, even if they have not
-//   reached the log yet.
-// - `admit` decides which requests wait.
-/// `CLIENT PAUSE timeout [WRITE|ALL]`, the timeout in ms.
+/// `CLIENT KILL address` or `CLIENT KILL filter value ..`
+fn kill(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let old_form = request.args.len() == 3;
+    match parse_filter(engine, client, request.args) {
+        Ok(filter) => {
+            let for_peers = words_for_peers(&filter, request.args).map(NodeQuery::Kill);
+            let queries = (CoreRequest::KillClients(filter), for_peers);
+            let continuation = Continuation::ClientKill { old_form };
+            query_all_nodes(engine, (client, request.id), queries, continuation)
+        }
+        Err(error) => reply_now(client, Err(error)),
+    }
+}
+
+/// Whether a pause goes through the log (`groups/clients/pause.rs`). A witness leaves that decision to the leader.
+fn pauses_cluster(engine: &Engine) -> bool {
+    let is_version_unknown = engine.admission.is_witness() || !engine.catalog.is_initialized();
+    engine.has_other_nodes()
+        && (is_version_unknown || engine.catalog.supports(Feature::ClusterWideClients))
+}
+
+/// `CLIENT UNPAUSE`
+fn unpause(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    let own = CoreRequest::Pause(None);
+    // The other members may have been removed during the pause.
+    if !pauses_cluster(engine) && engine.catalog.pause().end_ms() <= engine.now_ms {
+        return engine.change_all_cores(client, request.id, own);
+    }
+    if let Err(flow) = admit_pause_change(engine, client) {
+        return flow;
+    }
+    let requests = [
+        CoreRequest::ChangeAllCores(own.into()),
+        CoreRequest::AllNodes(ClusterRequest::Unpause),
+    ];
+    let requests = requests.map(|request| (engine.layout.raft_core, request));
+    let (to, mailbox) = (
+        (request.id, client.reserve_remote_reply()),
+        &mut engine.outbox.mailbox,
+    );
+    (engine.scatter_gather).scatter(mailbox, to, Continuation::Done, requests);
+    client.hold_requests_until_idle();
+    Flow::Continue
+}
+
+/// A change of the cluster's pause follows the earlier requests of its connection.
+fn admit_pause_change(engine: &mut Engine, client: &mut Client) -> Result<(), Flow> {
+    match client.in_flight().total() {
+        0 => require_user_lease(engine, client),
+        _ => Err(Flow::Retry),
+    }
+}
+
+/// `CLIENT PAUSE timeout [WRITE|ALL]`, the timeout in ms. The reply waits for the writes that were admitted before it.
+/// `admit` decides which requests wait.
 pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let timeout_ms = match args.try_get(3) {
@@ -216,14 +260,30 @@ pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'
         )),
         _ => parse_timeout_ms(args.get(2), clock::now_ms()),
     };
-    match timeout_ms {
-        Ok(timeout_ms) => {
-            let pause = Pause {
-                until_ms: clock::monotonic_ms().saturating_add(timeout_ms),
-                pauses_all: !args.is(3, "write"),
-            };
-            engine.change_all_cores(client, request.id, CoreRequest::Pause(Some(pause)))
+    let (timeout_ms, pauses_all) = match timeout_ms {
+        Ok(timeout_ms) => (timeout_ms, !args.is(3, "write")),
+        Err(error) => return engine.refuse(client, error),
+    };
+    let (query, continuation) = if pauses_cluster(engine) {
+        if let Err(flow) = admit_pause_change(engine, client) {
+            return flow;
         }
-        Err(error) => engine.refuse(client, error),
-    }
+        let pause = ClusterRequest::Pause {
+            timeout_ms,
+            pauses_all,
+        };
+        (CoreRequest::AllNodes(pause), Continuation::Done)
+    } else {
+        let pause = CoreRequest::Pause(Some(Pause {
+            until_ms: clock::monotonic_ms().saturating_add(timeout_ms),
+            pauses_all,
+        }));
+        (
+            CoreRequest::ChangeAllCores(pause.into()),
+            Continuation::Paused,
+        )
+    };
+    let flow = engine.query_raft_core(client, request.id, query, continuation);
+    client.hold_requests_until_idle();
+    flow
 }

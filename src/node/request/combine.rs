@@ -28,7 +28,7 @@ use crate::psync::insert_replica_fields;
 use crate::rt;
 
 use super::save::SHUTDOWN_FAILED;
-use super::{hot_keys, monitor, save, waiting};
+use super::{hot_keys, monitor, peer_clients, save, waiting};
 
 /// Iterates over the payloads of those responses that are of the given `CoreResponse` variant.
 macro_rules! payloads {
@@ -53,6 +53,7 @@ impl Engine {
         };
         if waiting::continue_replica_wait(self, &mut gather, clients)
             || save::finish_shutdown(self, &gather)
+            || peer_clients::answer_task(&mut gather)
         {
             return;
         }
@@ -91,9 +92,12 @@ impl Engine {
                 client.session.tracking.redirect_lookup =
                     Some(found.map_or(RedirectLookup::NotFound, RedirectLookup::Found));
             }
-            Continuation::ConfigSet => {
-                let barriers =
-                    scatter_gather::to_each_core(0..self.layout.cores, CoreRequest::Barrier);
+            Continuation::ConfigSet | Continuation::Paused => {
+                let barrier = match gather.continuation {
+                    Continuation::Paused => CoreRequest::Drain,
+                    _ => CoreRequest::Barrier,
+                };
+                let barriers = scatter_gather::to_each_core(0..self.layout.cores, barrier);
                 let caller = (gather.client, gather.seq);
                 self.scatter_gather.scatter(
                     &mut self.outbox.mailbox,

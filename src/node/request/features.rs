@@ -9,11 +9,13 @@ use crate::features::tracking::set_caching_override;
 use crate::net::resp::Reply;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
+use crate::node::groups::clients::NodeQuery;
 use crate::node::groups::events::EventKind;
 use crate::node::groups::usage::SplitImpact;
 use crate::psync::{self, SyncRequest};
 
 use super::handlers::{SessionHandler, SessionHandlers};
+use super::peer_clients::requests_for_all;
 use super::scope::{must_wait_for_events, single_group_error};
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -132,18 +134,14 @@ fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     if request.args.is(2, "on") && must_wait_for_events(engine, EventKind::Invalidation) {
         return Flow::Retry;
     }
-    let out = &mut engine.outbox;
-    let flow = out
-        .tracking
-        .handle_tracking_command(client, request, |session| {
-            let requests = to_each_core(0..engine.layout.cores, CoreRequest::FindClient(session));
-            engine.scatter_gather.scatter(
-                &mut out.mailbox,
-                (request.id, 0),
-                Continuation::FindClient,
-                requests,
-            );
-        });
+    let (tracking, mut sought) = (&mut engine.outbox.tracking, None);
+    let flow = tracking.handle_tracking_command(client, request, |id| sought = Some(id));
+    if let Some(id) = sought {
+        let for_peers = Some(NodeQuery::Find(id));
+        let requests = requests_for_all(engine, CoreRequest::FindClient(id), for_peers);
+        let (mailbox, then) = (&mut engine.outbox.mailbox, Continuation::FindClient);
+        (engine.scatter_gather).scatter(mailbox, (request.id, 0), then, requests);
+    }
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
 

@@ -29,6 +29,7 @@ mod hot_keys;
 pub(in crate::node) mod maintenance;
 mod monitor;
 mod once;
+pub(super) mod peer_clients;
 mod read;
 mod report;
 mod reserve;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures::future::{OptionFuture, join};
 
 use crate::base::clock;
-use crate::base::config::Logging;
+use crate::base::config::{Logging, Name};
 use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
+use crate::catalog::KEYSPACE_EVENTS_SETTING;
 use crate::client::{Clients, INTERNAL_CLIENT};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
@@ -19,6 +20,7 @@ use crate::shard::UnblockReason;
 
 use super::cluster::{clear_alarm, spawn_cluster_change, spawn_diff, spawn_move_command};
 use super::health::spawn_survey;
+use super::peer_clients::{spawn_cluster_request, start_wait};
 use super::user_lease::spawn_settlement;
 use super::waiting::run_unblock;
 use super::{save, scope, script, sentinel};
@@ -102,7 +104,7 @@ impl Engine {
                 CoreResponse::Count(ids.len())
             }
             CoreRequest::Configure(pairs, names) => {
-                self.configure(&pairs);
+                self.configure(&pairs, &names);
                 clients.configure(&self.config, &names);
                 self.broadcast_status();
                 CoreResponse::Done(Ok(()))
@@ -120,6 +122,13 @@ impl Engine {
                 CoreResponse::Done(Ok(()))
             }
             CoreRequest::Barrier | CoreRequest::RefreshUsers => CoreResponse::Done(Ok(())),
+            CoreRequest::AdoptCatalog | CoreRequest::Drain => {
+                let drains = matches!(request, CoreRequest::Drain);
+                return start_wait(self, (origin_core, request_id), drains, clients);
+            }
+            CoreRequest::Invalidate(batch) => {
+                CoreResponse::Undelivered(self.outbox.tracking.deliver_from_peer(&batch, clients))
+            }
             CoreRequest::Pause(pause) => {
                 self.admission.set_pause(pause);
                 CoreResponse::Done(Ok(()))
@@ -226,6 +235,7 @@ impl Engine {
                 });
             }
             CoreRequest::Acks(..)
+            | CoreRequest::AllNodes(_)
             | CoreRequest::SettleUsers
             | CoreRequest::Members
             | CoreRequest::Survey
@@ -269,13 +279,21 @@ impl Engine {
     }
 
     /// Applies settings to this core's copy of the configuration. The requesting core has validated them.
-    fn configure(&mut self, pairs: &[(String, String)]) {
+    fn configure(&mut self, pairs: &[(String, String)], local: &[Name]) {
         let pairs: Vec<(&str, &str)> = pairs
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .collect();
-        if let Err(error) = self.config.set(&pairs) {
-            tracing::error!("core {}: cannot apply setting: {error}", self.core);
+        match self.config.set(&pairs) {
+            // Below cluster version 5, this cluster-wide setting is the node's.
+            Ok(changes) if local.contains(&Name::NotifyKeyspaceEvents) => {
+                let own = changes.cluster_wide.into_iter();
+                let own = own.filter(|(name, _)| name == KEYSPACE_EVENTS_SETTING);
+                self.config
+                    .follow(own.map(|(_, value)| (KEYSPACE_EVENTS_SETTING, value)));
+            }
+            Ok(_) => {}
+            Err(error) => tracing::error!("core {}: cannot apply setting: {error}", self.core),
         }
         self.default_guarantees = DefaultGuarantees::from_config(&self.config);
         self.active_defrag = self.config.active_defrag();
@@ -344,6 +362,7 @@ impl Engine {
                     respond(CoreResponse::Cluster(view, topology.into()));
                 });
             }
+            CoreRequest::AllNodes(request) => spawn_cluster_request(raft, request, respond),
             CoreRequest::SettleUsers => spawn_settlement(raft, respond),
             CoreRequest::Survey => spawn_survey(self, raft, clients, respond),
             CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),

@@ -39,10 +39,10 @@ pub(super) const HANDLERS: SessionHandlers = &[
     }),
 ];
 
-/// Kills this node's scripts or functions. If it runs none, asks the other members of its group.
+/// Kills this node's scripts or functions. If it runs none, asks the other nodes.
 fn kill(engine: &mut Engine, client: &mut Client, id: u64, is_function: bool) -> Flow {
     match engine.outbox.scripts.watch.kill(is_function) {
-        KillOutcome::NotBusy if engine.status.has_peers() => {
+        KillOutcome::NotBusy if engine.has_other_nodes() => {
             let query = CoreRequest::KillPeerScripts { is_function };
             engine.query_raft_core(client, id, query, Continuation::Done)
         }
@@ -53,15 +53,20 @@ fn kill(engine: &mut Engine, client: &mut Client, id: u64, is_function: bool) ->
     }
 }
 
-/// On the Raft core: kills the scripts or functions of the other members.
+/// On the Raft core: kills the scripts or functions of the other nodes, in all groups.
 pub(super) fn kill_on_peers(
     raft: &RaftCore,
     is_function: bool,
     respond: impl FnOnce(CoreResponse) + 'static,
 ) {
-    let rpc = raft.cluster.as_ref().map(|cluster| cluster.rpc.clone());
+    let groups = raft.groups.clone();
     rt::spawn(async move {
-        let killed = OptionFuture::from(rpc.as_ref().map(|rpc| rpc.kill_peer_scripts(is_function)));
+        let killed = OptionFuture::from(groups.as_ref().map(|groups| {
+            groups
+                .node
+                .rpc()
+                .kill_peer_scripts(groups.clients.other_nodes(), is_function)
+        }));
         let result = killed
             .await
             .unwrap_or(KillOutcome::NotBusy)

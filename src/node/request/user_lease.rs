@@ -10,7 +10,9 @@ use crate::client::{Client, Clients, Flow};
 use crate::command::{Route, Spec, decode_queued_command, placement_in_scope};
 use crate::net::resp::Args;
 use crate::node::core::engine::{Engine, PendingUserChange};
-use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
+use crate::node::core::scatter_gather::{
+    ClusterRequest, Continuation, CoreRequest, CoreResponse, Gather,
+};
 use crate::node::core::user_lease::{LeaseNeed, LeaseVerdict};
 use crate::node::raft_core::RaftCore;
 use crate::rt;
@@ -107,11 +109,29 @@ fn enforce(engine: &mut Engine, client: &mut Client, verdict: LeaseVerdict) -> R
     }
 }
 
+/// Makes the reply to the connection's next write, a change of the users or else of settings, wait for the other nodes.
+pub(super) fn hold_reply_until_settled(
+    engine: &mut Engine,
+    client: &mut Client,
+    id: u64,
+    is_of_users: bool,
+) {
+    if engine.has_other_nodes() {
+        let gate = client.reserve_remote_reply();
+        let change = PendingUserChange {
+            id,
+            gate,
+            is_of_users,
+        };
+        engine.deferred.user_changes.push(change);
+    }
+}
+
 /// Has the changes of the users settled whose writes have succeeded.
 #[cold]
 pub(in crate::node) fn settle_user_changes(engine: &mut Engine, clients: &mut impl Clients) {
     for change in std::mem::take(&mut engine.deferred.user_changes) {
-        let PendingUserChange { id, gate } = change;
+        let PendingUserChange { id, gate, .. } = change;
         let Some(client) = clients.client(id) else {
             continue;
         };
@@ -119,7 +139,11 @@ pub(in crate::node) fn settle_user_changes(engine: &mut Engine, clients: &mut im
             None => engine.deferred.user_changes.push(change),
             Some(false) => client.complete(gate, false, &mut |_| {}),
             Some(true) => {
-                let request = [(engine.layout.raft_core, CoreRequest::SettleUsers)];
+                let request = match change.is_of_users {
+                    true => CoreRequest::SettleUsers,
+                    false => CoreRequest::AllNodes(ClusterRequest::CatchUp),
+                };
+                let request = [(engine.layout.raft_core, request)];
                 let (mailbox, then) = (&mut engine.outbox.mailbox, Continuation::UsersSettled);
                 engine
                     .scatter_gather

@@ -14,7 +14,10 @@ use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::{Engine, PendingUnblock};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
+use crate::node::groups::clients::NodeQuery;
 use crate::shard::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, wait_deadline_ms};
+
+use super::peer_clients::query_all_nodes;
 
 /// Upper bound for the `replicas` argument; larger than any cluster.
 const REPLICAS_MAX: i64 = 254;
@@ -98,8 +101,15 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
         let text = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
         return engine.refuse(client, Error::from_static(text));
     }
-    let core_request = CoreRequest::Unblock(session as u64, with_error);
-    engine.query_all_cores(client, id, core_request, Continuation::ClientUnblock)
+    let for_peers = NodeQuery::Unblock {
+        id: session as u64,
+        with_error,
+    };
+    let queries = (
+        CoreRequest::Unblock(session as u64, with_error),
+        Some(for_peers),
+    );
+    query_all_nodes(engine, (client, id), queries, Continuation::ClientUnblock)
 }
 
 /// Defers a `CLIENT UNBLOCK` whose client is about to block: its blocking command is in flight, or the pause that

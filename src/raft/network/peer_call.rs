@@ -187,6 +187,14 @@ peer_calls! {
     RenewUserLease = 95,
     /// Waits until no node holds a lease from a group on users that have changed.
     SettleUsers = 96,
+
+    // node/groups/clients/
+    /// Lists, kills, unblocks or finds a node's clients, or makes it catch up with its log.
+    QueryClients = 110,
+    /// Makes a node poll the caller for the invalidations that are redirected to one of its clients.
+    AttachRedirect = 111,
+    /// Waits for such invalidations.
+    PollRedirects = 112,
 }
 
 impl PeerCall {
@@ -261,6 +269,9 @@ mod tests {
             (94, PeerCall::BackupCut),
             (95, PeerCall::RenewUserLease),
             (96, PeerCall::SettleUsers),
+            (110, PeerCall::QueryClients),
+            (111, PeerCall::AttachRedirect),
+            (112, PeerCall::PollRedirects),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

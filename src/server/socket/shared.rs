@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
+use crate::base::limits::FIRST_CLIENT_IDS;
 use crate::base::sync::Mutex;
 
 use super::events::{ConnectionEvent, ConnectionEvents};
@@ -16,13 +17,23 @@ pub struct SharedClients(Arc<SharedClientsInner>);
 
 #[derive(Debug, Default)]
 struct SharedClientsInner {
-    /// The last client id assigned.
-    last_client_id: AtomicU64,
+    last_client_id: LastClientId,
     client_count: AtomicUsize,
     memory: Arc<NodeClientMemory>,
     permits: Permits,
     is_watched: AtomicBool,
     watchers: Mutex<Vec<Weak<ConnectionEvents>>>,
+}
+
+/// It starts at random, so that the ids of different processes differ without a quorum, which a node may lack when it
+/// accepts a client.
+#[derive(Debug)]
+struct LastClientId(AtomicU64);
+
+impl Default for LastClientId {
+    fn default() -> LastClientId {
+        LastClientId(rand::random_range(FIRST_CLIENT_IDS).into())
+    }
 }
 
 impl SharedClients {
@@ -59,9 +70,9 @@ impl SharedClients {
         self.0.is_watched.store(is_watched, Ordering::Relaxed);
     }
 
-    /// Allocates a `CLIENT ID` that is unique on this node.
+    /// Allocates a `CLIENT ID`.
     pub fn next_client_id(&self) -> u64 {
-        self.0.last_client_id.fetch_add(1, Ordering::Relaxed) + 1
+        self.0.last_client_id.0.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Adds a core to the accounting for `maxmemory-clients`.

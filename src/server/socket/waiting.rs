@@ -29,7 +29,7 @@ impl Connections {
     /// Resumes the waiting connections in order. Returns whether any made progress, or will in the next iteration.
     pub(super) fn resume_waiting(&mut self, engine: &mut Engine) -> bool {
         self.is_paused = engine.is_paused();
-        self.requeue_postponed();
+        self.requeue_postponed(engine);
         self.has_unblocked_connection = false;
         if self.waiting.is_empty() {
             self.has_deferred_connections = false;
@@ -78,9 +78,9 @@ impl Connections {
         any | self.has_deferred_connections
     }
 
-    /// Moves the connections that `CLIENT PAUSE` postponed back to the waiting queue, once the pause is over.
-    fn requeue_postponed(&mut self) {
-        if !unlikely(!self.postponed.is_empty()) || self.is_paused {
+    /// Moves the postponed connections back to the waiting queue, when they are due for another attempt.
+    fn requeue_postponed(&mut self, engine: &mut Engine) {
+        if !unlikely(!self.postponed.is_empty()) || !engine.take_postponed_retry() {
             return;
         }
         for id in std::mem::take(&mut self.postponed) {

@@ -8,14 +8,17 @@ use std::sync::Arc;
 use crate::base::key_version::Version;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
+use crate::command::clients::PAUSE_STEP_ID;
 use crate::command::golden::grammar::{
     COLLECTION_TEMPLATES, STRING_TEMPLATES, generate, with_args,
 };
 use crate::command::group_split::{ALLOW_KEY_DROP_ID, RELEASE_SLOTS_ID};
 use crate::command::session::WatchedKey;
+use crate::command::{
+    EVICT_ID, by_id, by_name, encode_watched_keys, mutation, resolve, single_slot,
+};
 use crate::command::{EXEC_ID, KEY_VERSION_ID, Rng, Route, Spec};
 use crate::command::{ONCE_ID, Once, OnceSender, check_supports_once};
-use crate::command::{by_id, by_name, encode_watched_keys, mutation, resolve, single_slot};
 use crate::data::keyspace::{DigestRequest, ScanOrderRange, SnapshotProgress};
 use crate::data::value::Digest;
 use crate::net::resp::{Args, Protocol};
@@ -397,6 +400,7 @@ impl Generator {
         let name = words[0].to_lowercase();
         let internal = || {
             (RELEASE_SLOTS_ID..=ALLOW_KEY_DROP_ID)
+                .chain([PAUSE_STEP_ID, EVICT_ID])
                 .filter_map(by_id)
                 .find(|spec| spec.name == name)
         };

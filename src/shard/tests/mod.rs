@@ -9,6 +9,7 @@ mod compare;
 mod generator;
 mod install;
 mod node;
+mod pause;
 pub mod same_log;
 mod scripts;
 mod snapshot;

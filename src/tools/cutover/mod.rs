@@ -7,8 +7,7 @@
 //! 4. Promote the target by sending it `REPLICAOF NO ONE`.
 //! 5. Verify that the source accepted no writes, and the target began no new sync, between steps 3 and 4.
 //!
-//! The source cannot be a quorate cluster: its `CLIENT PAUSE` applies to one node only, and the offsets in its `INFO`
-//! are log indexes.
+//! The source cannot be a quorate cluster: the offsets in its `INFO` are log indexes.
 
 mod checks;
 

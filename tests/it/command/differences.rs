@@ -448,24 +448,13 @@ fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consiste
 }
 
 #[test]
-fn client_pause_and_debug_act_on_one_node() {
+fn debug_acts_on_one_node() {
     let cluster = Cluster::start_three_nodes(&[]);
-    let (paused, other) = (cluster.follower(), cluster.leader());
-    let (mut on_paused, mut on_leader) = (cluster.connect(paused), cluster.connect(other));
-    assert_eq!(on_paused.run("CLIENT PAUSE 1000000 WRITE"), ok());
-    let mut held = cluster.connect(paused);
-    held.send(b"SET k held\r\n").unwrap();
-    eventually("the write to be blocked by CLIENT PAUSE", || {
-        cluster.info_field(paused, "clients", "blocked_clients") == "1"
-    });
-    assert_eq!(on_leader.run("SET k v"), ok());
-    assert_eq!(on_paused.run("CLIENT UNPAUSE"), ok());
-    assert_eq!(held.reply().unwrap(), ok());
-
+    let (changed, other) = (cluster.follower(), cluster.leader());
     let ids =
-        || [paused, other].map(|node| cluster.info_field(node, "replication", "master_replid"));
+        || [changed, other].map(|node| cluster.info_field(node, "replication", "master_replid"));
     let before = ids();
-    assert_eq!(on_paused.run("DEBUG CHANGE-REPL-ID"), ok());
+    assert_eq!(cluster.connect(changed).run("DEBUG CHANGE-REPL-ID"), ok());
     let after = ids();
     assert!(after[0] != before[0] && after[1] == before[1]);
 }

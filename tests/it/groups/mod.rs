@@ -26,6 +26,7 @@
 //! - `year`: resource usage after a year of checkpoints, elections, backups and moves.
 
 mod aborts;
+mod balancer;
 mod bootstrap;
 mod broken_links;
 mod client_addresses;

@@ -141,7 +141,7 @@ fn back_up_across_a_move(args: &[&str], starts_over: bool) {
     eventually("the tool has reached the second group", || {
         cluster
             .connect(target)
-            .run("CLIENT LIST")
+            .run("CLIENT LIST LOCAL yes")
             .text()
             .contains("name=quorate-tool")
     });

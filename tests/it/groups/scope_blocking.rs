@@ -217,12 +217,10 @@ fn waiters_are_served_in_order_and_not_after_their_waits_have_ended() {
     crowd.iter_mut().for_each(|one| send(one, "BLPOP b a 0"));
     await_blocked_clients(&cluster, low, crowd.len());
     admin.run("CLIENT PAUSE 100000 WRITE");
-    writer
-        .pipeline(&Vec::from_iter(
-            (0..201).map(|job| format!("RPUSH a {job}")),
-        ))
-        .unwrap();
-    expect_replies(&mut admin, &[("LLEN a", ":201"), ("CLIENT UNPAUSE", "OK")]);
+    let pushed = Vec::from_iter((0..201).map(|job| job.to_string())).join(" ");
+    send(&mut writer, &format!("RPUSH a {pushed}"));
+    expect_replies(&mut admin, &[("LLEN a", ":0"), ("CLIENT UNPAUSE", "OK")]);
+    assert_eq!(writer.reply().unwrap().int(), 201);
     let jobs = BTreeSet::from_iter(
         crowd
             .iter_mut()

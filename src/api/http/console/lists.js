@@ -27,7 +27,7 @@ views.clients = {
     return [this.list];
   },
   async refresh() {
-    const lines = (await askWithTimeout('CLIENT', 'LIST')).split('\n').filter(Boolean);
+    const lines = (await askWithTimeout('CLIENT', 'LIST', 'LOCAL', 'yes')).split('\n').filter(Boolean);
     const clients = lines.map((line) => Object.fromEntries(line.split(' ').map((pair) => [pair.slice(0, pair.indexOf('=')), pair.slice(pair.indexOf('=') + 1)])));
     clients.sort((one, other) => other.age - one.age);
     const rows = clients.map((one) => [one.addr, one.name, one.user, one.cmd, one.db, duration(one.age), duration(one.idle), [one['lib-name'], one['lib-ver']].filter(Boolean).join(' ')]);

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 
+use crate::features::tracking::PeerInvalidation;
 use crate::node::groups::ForwardedCommandReply;
+use crate::node::groups::client_query::{CoreQuery, NodeAnswer};
 use crate::node::groups::local_node::LocalNode;
 use crate::shard::{Caller, WaiterId};
 
@@ -28,6 +30,10 @@ pub enum GroupOutput {
     Gap(EventKind),
     /// Whether new clients can count on this kind of event, or at least on a gap.
     Listening(EventKind, bool),
+    /// All cores are to answer a query about their clients.
+    AskCores(CoreQuery, UnboundedSender<NodeAnswer>),
+    /// The targets of these invalidations, on other nodes, have closed.
+    Undelivered(Vec<PeerInvalidation>),
     /// These cores are to adopt the newest users. The channel is closed once they have.
     RefreshUsers(RefreshedCores, UnboundedSender<()>),
 }

@@ -11,6 +11,7 @@ use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::base::payload::Payload;
 use crate::base::slot_owners::SlotOwners;
 use crate::catalog::{Feature, GroupPosition, Import, Move, MovePhase};
+use crate::command::clients::{INHERIT_EVENTS_ID, PAUSE_STEP_ID};
 use crate::command::cross_group::{LIST_LOCKS_ID, RESOLVE_ID};
 use crate::command::move_step::MoveStep;
 use crate::command::moves::{MOVE_STATE_ID, MOVE_STEP_ID, TAKE_ID};
@@ -106,8 +107,13 @@ impl Moves {
             TAKE_ID if self.node.rpc().sequencer.is_memory_full() => {
                 Box::pin(ready(Err(MoveError::TargetFull)))
             }
+            PAUSE_STEP_ID | INHERIT_EVENTS_ID
+                if !self.node.catalog().supports(Feature::ClusterWideClients) =>
+            {
+                Box::pin(ready(invalid("this needs cluster version 5")))
+            }
             TAKE_ID | MOVE_STEP_ID | MOVE_STATE_ID | CACHE_SCRIPT_ID | RESOLVE_ID
-            | LIST_LOCKS_ID => {
+            | LIST_LOCKS_ID | PAUSE_STEP_ID | INHERIT_EVENTS_ID => {
                 let submitted = self.node.submit_internal_command(id, &arguments);
                 Box::pin(async move { Ok(moves.node.await_internal_command(submitted).await?) })
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::channel::oneshot;
 
+use crate::base::clock;
 use crate::base::limits::{USER_LEASE_MS_AT_GRANTOR, USER_LEASE_POLL_MS};
 use crate::base::payload::Payload;
 use crate::catalog::Catalog;
@@ -205,7 +206,8 @@ impl Grantor {
         ok_response(&result)
     }
 
-    /// Waits until no node holds a lease from this group on users that are older than the committed ones.
+    /// Waits until no node holds a lease from this group on users that are older than the committed ones. If the
+    /// data is frozen, also waits for the transactions that still have a part to run.
     async fn settle(&self, mut body: Bytes) -> Option<()> {
         body.read_u16().filter(|id| *id == self.node.group().id())?;
         self.term()?;
@@ -230,7 +232,11 @@ impl Grantor {
             let (grants, now_ms) = (self.grants.borrow(), lease_clock_ms());
             let has_adopted = |id| grants.get(id).is_some_and(|one| one.adopted >= required);
             let mut awaited = awaited.iter();
+            let catalog = self.node.catalog();
+            let may_change =
+                catalog.pause().is_frozen_at(clock::now_ms()) && catalog.locked_slots().is_some();
             now_ms >= earliest_ms
+                && !may_change
                 && awaited.all(|(id, end_ms)| now_ms >= *end_ms || has_adopted(id))
         };
         let settled = self

@@ -44,6 +44,20 @@ impl Settler {
     /// # Errors
     /// `-UNCERTAIN` if a group has no leader that this node can reach.
     pub async fn settle(&self) -> Result<(), Unavailable> {
+        let settled = self.settle_shared_catalog().await;
+        settled.map_err(|group| ErrorCode::Uncertain.with(match self.node.catalog().is_partitioned() {
+            true => format!(
+                "the users have changed, but group {group} has not confirmed that: its nodes may still accept the old ones"
+            ),
+            false => "the users have changed, but no leader has confirmed that all nodes know it".into(),
+        }))
+    }
+
+    /// Waits until every group has committed and settled the shared catalog as it is now.
+    ///
+    /// # Errors
+    /// The id of a group that has not confirmed it.
+    pub async fn settle_shared_catalog(&self) -> Result<(), u16> {
         let first = self.settle_in(0, 0).await?;
         let mut settled = BTreeSet::from([0]);
         let mut known = BTreeSet::from_iter(first.known_groups);
@@ -60,7 +74,7 @@ impl Settler {
         Ok(())
     }
 
-    async fn settle_in(&self, group: u16, revision: u64) -> Result<Settlement, Unavailable> {
+    async fn settle_in(&self, group: u16, revision: u64) -> Result<Settlement, u16> {
         let deadline = Deadline::in_ms(USERS_SETTLE_TIMEOUT_MS);
         while !deadline.has_passed() && !self.node.has_stopped() {
             let timeout = Duration::from_millis(BATCH_TIMEOUT_MS);
@@ -70,12 +84,7 @@ impl Settler {
             }
             rt::sleep(RETRY_INTERVAL).await;
         }
-        Err(ErrorCode::Uncertain.with(match self.node.catalog().is_partitioned() {
-            true => format!(
-                "the users have changed, but group {group} has not confirmed that: its nodes may still accept the old ones"
-            ),
-            false => "the users have changed, but no leader has confirmed that all nodes know it".into(),
-        }))
+        Err(group)
     }
 
     async fn ask_leader(&self, group: u16, revision: u64) -> Option<Settlement> {

@@ -23,6 +23,18 @@ impl Sequencer {
             .start_read_round(clock::monotonic_ms)
     }
 
+    /// Whether the log up to `index` has left the output.
+    pub fn has_sent_to_shards(&self, index: u64) -> bool {
+        let state = self.state.borrow();
+        state.applied.index() >= index && state.output.is_empty()
+    }
+
+    /// Whether a write of this node has yet to be sent to the shards, or to fail.
+    pub fn has_queued_writes(&self) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        state.queue.iter_mut().any(|one| !one.commands().is_empty()) || !state.output.is_empty()
+    }
+
     /// The index up to which the log is in the output, if this node may serve reads; otherwise 0.
     pub fn readable_index(&self) -> u64 {
         let state = self.state.borrow();
