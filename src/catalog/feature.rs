@@ -122,6 +122,12 @@ pub enum Feature {
     /// Unless they are set, `keyspace-scope` is `cluster` and `ordered-pipelines` is `yes`. A pop keeps its key's expiry,
     /// and `WATCH` of an absent key ignores the deletion of other keys.
     OneServerByDefault,
+    /// A flush of several groups is a transaction.
+    AtomicFlush,
+    /// A slot lists its last deleted keys, so that `WATCH` of an absent key ignores the others.
+    DeletedKeyLists,
+    /// An unconfirmed pop keeps its key's expiry.
+    PopExpiry,
 }
 
 impl Feature {
@@ -183,6 +189,9 @@ impl Feature {
             | Feature::ComputedChannels
             | Feature::ClusterWideClients
             | Feature::OneServerByDefault
+            | Feature::AtomicFlush
+            | Feature::DeletedKeyLists
+            | Feature::PopExpiry
             | Feature::NestedCustomCommands
             | Feature::OpenKeyRanges => FIFTH,
         }

@@ -34,7 +34,7 @@ impl Catalog {
     /// Whether a slot remembers which of its keys were deleted (`data/keyspace/deleted_keys.rs`).
     #[inline]
     pub fn lists_deleted_keys(&self) -> bool {
-        self.supports(Feature::OneServerByDefault)
+        self.supports(Feature::DeletedKeyLists)
     }
 
     fn watch_salt(&self, key: &[u8]) -> u64 {

@@ -440,7 +440,7 @@ impl Shard {
         let mut expiries = pops::KeyExpiries::default();
         if pop_id.is_some() {
             std::mem::swap(&mut self.detached_pops, &mut self.keyspace.unconfirmed_pops);
-            if self.catalog.supports(Feature::OneServerByDefault) {
+            if self.catalog.supports(Feature::PopExpiry) {
                 expiries = pops::KeyExpiries::read(
                     self.keyspace.db(command.header.db.into()),
                     command.spec,

@@ -144,6 +144,20 @@ pub const COMPILED_SCRIPT_IDLE_MS: u64 = 1000;
 /// Memory is short within this fraction of the limit. Caches are trimmed from there, before a key is evicted.
 pub const MEMORY_SHORT_DIVISOR: u64 = 16;
 
+// The next three limit the deleted keys that a slot remembers for `WATCH`. They decide the result of a logged `EXEC`, so a
+// change needs a new cluster version.
+
+/// How many deleted keys a slot remembers however old they are. Keys without a hash tag spread over all slots, so this
+/// covers tens of thousands of deletions in a database, for about 2 MB.
+pub const DELETED_KEYS_PER_SLOT_MIN: usize = 4;
+
+/// How many recently deleted keys a slot remembers, for a busy hash tag. Each deletion searches them.
+pub const DELETED_KEYS_PER_SLOT_MAX: usize = 128;
+
+/// A deletion is recent if its slot's last one is at most this many log entries later. A transaction takes a few round
+/// trips, and a group commits a few entries in each.
+pub const RECENT_DELETION_ENTRIES: u64 = 1024;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,17 +172,3 @@ mod tests {
         assert_eq!(per_core(u64::MAX, 1), 65_536);
     }
 }
-
-// The next three limit the deleted keys that a slot remembers for `WATCH`. They decide the result of a logged `EXEC`, so a
-// change needs a new cluster version.
-
-/// How many deleted keys a slot remembers however old they are. Keys without a hash tag spread over all slots, so this
-/// covers tens of thousands of deletions in a database, for about 2 MB.
-pub const DELETED_KEYS_PER_SLOT_MIN: usize = 4;
-
-/// How many recently deleted keys a slot remembers, for a busy hash tag. Each deletion searches them.
-pub const DELETED_KEYS_PER_SLOT_MAX: usize = 128;
-
-/// A deletion is recent if its slot's last one is at most this many log entries later. A transaction takes a few round
-/// trips, and a group commits a few entries in each.
-pub const RECENT_DELETION_ENTRIES: u64 = 1024;

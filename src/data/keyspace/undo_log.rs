@@ -78,13 +78,16 @@ enum Step {
     Flushed(usize, u8, Box<FlushedKeys>),
 }
 
+/// An unconfirmed pop, with its key and its elements.
+type SavedPop = (PopInfo, Vec<u8>, Vec<u8>);
+
 struct SavedDatabases {
     /// The original number of each database.
     numbers: [u8; DATABASES],
     /// By shard and database.
     tombstones: HashMap<(usize, u8), (Tombstones, DeletedKeys)>,
-    /// By shard. Each pop has its key and its elements.
-    pops: HashMap<usize, Vec<(PopInfo, Vec<u8>, Vec<u8>)>>,
+    /// By shard.
+    pops: HashMap<usize, Vec<SavedPop>>,
     is_flushed: [bool; DATABASES],
     /// The shards and databases that hold nothing to restore: they were flushed, and got no recorded value since.
     disposable: Vec<(usize, u8)>,

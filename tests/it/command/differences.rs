@@ -239,21 +239,19 @@ fn a_transaction_rejects_commands_that_change_connection_state() {
 }
 
 #[test]
-fn a_transaction_runs_server_commands_after_key_commands() {
+fn a_transaction_with_info_between_two_writes_is_discarded() {
     let (server, redis) = (Server::with_cores(2, &[]), Redis::start());
-    for (mut client, sees_key) in [
+    for (mut client, is_discarded) in [
         (server.client(), true),
         (TestClient::connect(redis.port()), false),
     ] {
         client.expect(&[
             ("MULTI", "OK"),
+            ("SET a v", "QUEUED"),
             ("INFO keyspace", "QUEUED"),
-            ("SET k v", "QUEUED"),
+            ("SET b v", "QUEUED"),
         ]);
-        assert_eq!(
-            client.run("EXEC").elements()[0].text().contains("keys=1"),
-            sees_key
-        );
+        assert_eq!(client.run("EXEC").is_error("EXECABORT"), is_discarded);
     }
 }
 

@@ -139,11 +139,13 @@ pub struct ConsumerGroup {
     name_bytes: usize,
 }
 
+/// The delivery time or release number, the delivery count, and the consumer unless the entry was released.
+type SavedDelivery = (u64, u64, Option<Box<[u8]>>);
+
 /// The state of one pending entry or consumer before a change; `None` if it did not exist.
 #[derive(Debug)]
 pub enum GroupEdit {
-    /// The delivery time or release number, the delivery count, and the consumer unless the entry was released.
-    Pending(StreamId, Option<(u64, u64, Option<Box<[u8]>>)>),
+    Pending(StreamId, Option<SavedDelivery>),
     /// The seen time and the active time.
     Consumer(Box<[u8]>, Option<(u64, Option<u64>)>),
 }
