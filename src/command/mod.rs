@@ -135,7 +135,7 @@ pub use placement::{
 #[cfg(test)]
 pub(crate) use rename::encode_renames;
 pub use rename::{may_run_scripts, rename, renames};
-pub use renewal::{may_renew, observes_expiry};
+pub use renewal::{depends_on_expiry, may_renew, observes_expiry};
 pub use replicaof::{
     READ_ONLY, SOURCE_BATCH_ID, STALE_BATCH_CODE, encode_dropped_writes,
     is_rejected_while_replicating, is_replicaof_command, may_write_while_replicating,

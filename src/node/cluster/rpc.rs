@@ -6,7 +6,7 @@
 //!
 //! - `ForwardWrites` (1): a follower passes its clients' writes to the leader. The request has the term (u64); flags
 //!   (u8: 1 if the writes must be synced to disk, 2 if every voter must have synced them); then the batches of writes,
-//!   encoded like a log entry's payload. The response is empty.
+//!   encoded like a log entry's payload; and the `SlotFilter` of the reads between them, if any. The response is empty.
 //! - `ReadIndex` (2): see `read_index.rs`.
 //! - `ReplicationProgress` (7): waits until followers have acknowledged writes. The request has the long-poll timeout
 //!   in ms (u16); then for each awaited write its log index (u64) and the required number of followers (u8; 255 for all
@@ -58,6 +58,7 @@ use crate::node::order::proxy::ProxyCall;
 use crate::node::order::remote::{
     Outcome, RemoteReplies, RemoteRequest, STATUS_REFUSED, STATUS_UNKNOWN,
 };
+use crate::node::order::renewals::SlotFilter;
 use crate::node::order::sequencer::Sequencer;
 use crate::node::script_watch::{KillOutcome, ScriptWatch};
 use crate::raft::response::{ERROR, OK, unsupported};
@@ -228,6 +229,9 @@ impl Rpc {
             };
             out.put_u8(u8::from(forward.sync) | all);
             out.put_slice(&forward.batches);
+            if let Some(slots) = &forward.read_slots {
+                slots.encode(out);
+            }
         };
         let sent = Instant::now();
         let decode = |status, mut rest: Bytes| match status {
@@ -446,6 +450,10 @@ impl Rpc {
             Some(call) => self.accepted_calls.accept(from, call, sender, parts.len()),
             None => ForwardResponder::new(sender, parts.len()),
         };
+        let end = parts.last().map_or(0, |(_, range)| range.end);
+        if let Some(slots) = SlotFilter::decode(&batches[end..]) {
+            response.read_slots.get_or_init(|| Box::new(slots));
+        }
         for (id, range) in parts {
             self.sequencer.submit_forwarded_batch(ForwardedBatch {
                 id,

@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -15,6 +16,7 @@ use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_SOFT, INTERNAL_ENTRY_NO_FSYNC_MS};
 use crate::data::keyspace::DigestRequest;
+use crate::shard::BatchOrigin;
 
 use super::entry::{self, BatchId, EntryWriter};
 use super::eviction::Eviction;
@@ -57,6 +59,8 @@ pub struct BuiltEntry {
     pub sync: bool,
     /// For each forwarded batch in the entry, the handle that reports its outcome to the follower.
     pub responders: Vec<Rc<ForwardResponder>>,
+    /// This node's batches in the entry that have reads too.
+    pub batches_with_reads: Vec<Arc<BatchOrigin>>,
 }
 
 impl Batcher {
@@ -142,12 +146,14 @@ impl Batcher {
             eviction.take_evictions(selection.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
         let is_single = selection.batches == 1 && self.forwarded_batches.is_empty();
         if is_single && !self.has_digest_batch() && evictions.is_empty() {
-            let now_ms = clock::now_ms();
+            let (now_ms, batches_with_reads) =
+                (clock::now_ms(), queue.batches_with_reads(&selection));
             let (payload, sync) = queue.build_single_batch_entry(&selection, tag, now_ms, seed)?;
             return Some(BuiltEntry {
                 payload,
                 sync,
                 responders: Vec::new(),
+                batches_with_reads,
             });
         }
         let taken = match is_held {
@@ -189,6 +195,7 @@ impl Batcher {
         }
         let payload = writer.finish(clock::now_ms(), seed);
         let batches_before = responders.len() + !evictions.is_empty() as usize;
+        let batches_with_reads = queue.batches_with_reads(&selection);
         queue.mark_sent(
             &selection,
             &payload,
@@ -199,6 +206,7 @@ impl Batcher {
             payload,
             sync,
             responders,
+            batches_with_reads,
         })
     }
 

@@ -30,6 +30,7 @@ use super::forwarded::CallSequence;
 use super::output::Output;
 use super::queue::{BatchQueue, BatchState, SendTarget};
 use super::remote::Outcome;
+use super::renewals::SlotFilter;
 
 /// A call that carries this node's batches to the leader.
 pub struct ForwardCall {
@@ -45,6 +46,9 @@ pub struct ForwardCall {
     pub sequence: Option<CallSequence>,
     /// The batches, in the payload format of a log entry.
     pub batches: Bytes,
+    /// The slots of the reads that run with the batches, if there are any (`renewals`). They follow the batches in the
+    /// request, where earlier releases ignore them.
+    pub read_slots: Option<Box<SlotFilter>>,
 }
 
 /// The leader's final answer to a forward call.
@@ -144,6 +148,7 @@ impl BatchForwarder {
                 is_fence: true,
                 sequence: None,
                 batches: writer.finish(0, 0),
+                read_slots: None,
             });
             return;
         }
@@ -156,6 +161,11 @@ impl BatchForwarder {
         let mut writer = EntryWriter::new(selection.bytes, selection.batches);
         let (sync, needs_all_voters) = queue.write_batches(&selection, &mut writer);
         let batches = writer.finish(0, 0);
+        let mut read_slots: Option<Box<SlotFilter>> = None;
+        for batch in queue.batches_with_reads(&selection) {
+            let slots = read_slots.get_or_insert_with(|| SlotFilter::EMPTY.into());
+            slots.add_reads(&batch.reads);
+        }
         queue.mark_sent(
             &selection,
             &batches,
@@ -175,6 +185,7 @@ impl BatchForwarder {
             is_fence: false,
             sequence: (self.pipelining != CallPipelining::Never).then_some(sequence),
             batches,
+            read_slots,
         });
     }
 

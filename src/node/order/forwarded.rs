@@ -1,6 +1,6 @@
 //! The leader's side of [forwarding](super::forward): the batches that it has accepted, and the responses to their calls.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use crate::base::error::Unavailable;
 
 use super::entry::BatchId;
+use super::renewals::SlotFilter;
 
 /// A batch that another node has forwarded to this leader.
 pub struct ForwardedBatch {
@@ -32,6 +33,8 @@ pub struct ForwardResponder {
     failure: RefCell<Option<Unavailable>>,
     /// A batch of this call has failed, or of a call that is pipelined with it.
     has_failed: Rc<Cell<bool>>,
+    /// The slots of the reads that the sender runs with the call's batches, if it has any.
+    pub read_slots: OnceCell<Box<SlotFilter>>,
 }
 
 impl ForwardResponder {
@@ -53,6 +56,7 @@ impl ForwardResponder {
             may_be_logged: Cell::new(false),
             failure: RefCell::default(),
             has_failed,
+            read_slots: OnceCell::new(),
         })
     }
 

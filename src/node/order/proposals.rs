@@ -15,7 +15,7 @@ use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use super::batching::BuiltEntry;
 use super::forwarded::ForwardResponder;
 use super::group_commit::GroupCommit;
-use super::renewals::{Renewals, SlotFilter, commands_of_batches};
+use super::renewals::{PipelinedReads, Renewals, SlotFilter, commands_of_batches};
 
 /// How soon to check again whether the Raft group has appended the previous entry.
 const APPEND_POLL_INTERVAL: Duration = Duration::from_micros(100);
@@ -116,11 +116,26 @@ impl Proposals {
             self.group_commit
                 .on_proposed(tag, entry.sync, Instant::now());
         }
+        let mut reads = PipelinedReads {
+            local: entry.batches_with_reads,
+            forwarded: None,
+        };
+        for slots in entry
+            .responders
+            .iter()
+            .filter_map(|one| one.read_slots.get())
+        {
+            let forwarded = reads
+                .forwarded
+                .get_or_insert_with(|| SlotFilter::EMPTY.into());
+            forwarded.extend(slots);
+        }
+        let renewals = Renewals::new(entry.payload, reads, !self.in_flight.is_empty());
         self.in_flight.push_back(Proposal {
             tag,
             term: status.term,
             responders: entry.responders,
-            renewals: Renewals::new(entry.payload),
+            renewals,
             changes_catalog: OnceCell::new(),
             read_waiters: Vec::new(),
         });

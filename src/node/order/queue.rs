@@ -420,6 +420,13 @@ impl BatchQueue {
             .filter(|batch| batch.state == BatchState::Waiting)
     }
 
+    /// The batches in `selection` that have reads between their writes.
+    pub fn batches_with_reads(&mut self, selection: &BatchSelection) -> Vec<Arc<BatchOrigin>> {
+        let batches = self.waiting_batches(selection);
+        let with_reads = batches.filter(|batch| !batch.origin.reads.is_empty());
+        with_reads.map(|batch| batch.origin.clone()).collect()
+    }
+
     /// Asserts that `selection` does not overtake an earlier write batch that is unsent, in doubt or proxied.
     fn assert_in_order(&self, selection: &BatchSelection) {
         for (index, batch) in self.batches.iter().enumerate().take(selection.range.end) {

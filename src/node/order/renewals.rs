@@ -4,8 +4,13 @@
 //! get later stamps. An entry in flight has an earlier one, so the read waits for it if it can renew a key
 //! ([`may_renew`]) in one of the read's slots. The leader checks that for its own reads, and before it answers a
 //! follower's request for a read index. A read that bypasses the log comes here only if it meets an expired key.
+//!
+//! A command that finds a key alive precedes a read that finds it expired, and so do the writes before that command. So
+//! the read also waits for any command on its slots that [depends on an expiry](depends_on_expiry) and follows another
+//! write in flight. That includes the reads that are pipelined with an entry's writes, which run at its stamp.
 
 use std::cell::OnceCell;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
@@ -13,9 +18,11 @@ use crate::base::payload::Payload;
 use crate::base::slot::{SLOTS, slot_of};
 use crate::command::mutation::{self, MutationHeader};
 use crate::command::{
-    KeyScope, Spec, by_id, for_each_db_key_without_catalog, may_renew, observes_expiry,
+    KeyScope, Spec, by_id, depends_on_expiry, for_each_db_key_without_catalog, may_renew,
+    observes_expiry,
 };
 use crate::net::resp::Span;
+use crate::shard::BatchOrigin;
 
 use super::call_id::CallMarker;
 use super::entry;
@@ -46,7 +53,7 @@ impl SlotFilter {
     fn add_commands(
         &mut self,
         mut commands: &[u8],
-        is_wanted: impl Fn(&[u8], MutationHeader, &mut Vec<Span>) -> bool,
+        mut is_wanted: impl FnMut(&[u8], MutationHeader, &mut Vec<Span>) -> bool,
     ) {
         let mut spans = Vec::new();
         while let Some(header) = mutation::parse_header(commands) {
@@ -82,6 +89,10 @@ impl SlotFilter {
         self.0[usize::from(slot) / 64 % FILTER_WORDS] |= 1 << (slot % 64);
     }
 
+    pub fn extend(&mut self, other: &SlotFilter) {
+        self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a |= b);
+    }
+
     fn overlaps(&self, other: &SlotFilter) -> bool {
         self.0.iter().zip(&other.0).any(|(a, b)| a & b != 0)
     }
@@ -115,17 +126,31 @@ pub fn commands_of_batches(payload: &[u8]) -> Option<impl Iterator<Item = &[u8]>
     }))
 }
 
-/// The slots in which an entry in flight can renew keys.
+/// The reads that run with an entry, but are not in it.
+#[derive(Default)]
+pub struct PipelinedReads {
+    /// This node's batches that have any.
+    pub local: Vec<Arc<BatchOrigin>>,
+    /// The slots of those of other nodes.
+    pub forwarded: Option<Box<SlotFilter>>,
+}
+
+/// The slots in which a read that finds a key expired must see an entry in flight.
 pub struct Renewals {
     payload: Bytes,
+    reads: PipelinedReads,
+    /// Another entry was in flight when this one was proposed.
+    follows_entry: bool,
     /// Computed when the first read asks. `None` inside if there are no such slots.
     slots: OnceCell<Option<Box<SlotFilter>>>,
 }
 
 impl Renewals {
-    pub fn new(payload: Bytes) -> Renewals {
+    pub fn new(payload: Bytes, reads: PipelinedReads, follows_entry: bool) -> Renewals {
         Renewals {
             payload,
+            reads,
+            follows_entry,
             slots: OnceCell::new(),
         }
     }
@@ -146,9 +171,19 @@ impl Renewals {
     }
 
     fn find_slots(&self) -> Option<Box<SlotFilter>> {
-        let mut filter = SlotFilter::EMPTY;
+        let forwarded = self.reads.forwarded.as_deref();
+        let mut filter = forwarded.unwrap_or(&SlotFilter::EMPTY).clone();
+        for batch in &self.reads.local {
+            filter.add_reads(&batch.reads);
+        }
+        let mut follows_write = self.follows_entry;
         for commands in commands_of_batches(&self.payload)? {
-            filter.add_commands(commands, may_renew);
+            filter.add_commands(commands, |bytes, header, spans| {
+                match std::mem::replace(&mut follows_write, true) {
+                    true => depends_on_expiry(bytes, header, spans),
+                    false => may_renew(bytes, header, spans),
+                }
+            });
         }
         (filter != SlotFilter::EMPTY).then(|| Box::new(filter))
     }
@@ -184,7 +219,8 @@ pub(super) mod tests {
             ("HPERSIST a FIELDS 1 f", "HGET a f", true),
             ("EVAL x 1 b", "GET a", true),
         ] {
-            let renewals = Renewals::new(entry::of_internal_commands(&encode(write), 5));
+            let payload = entry::of_internal_commands(&encode(write), 5);
+            let renewals = Renewals::new(payload, PipelinedReads::default(), false);
             let slots = SlotFilter::of_reads(&encode(read));
             assert_eq!(
                 renewals.conflict_with(6, || &slots),
@@ -192,6 +228,45 @@ pub(super) mod tests {
                 "{write}, {read}"
             );
             assert!(!renewals.conflict_with(5, || &slots));
+        }
+    }
+
+    #[test]
+    fn a_read_conflicts_with_a_command_that_finds_its_key_alive_after_another_write() {
+        let slots = SlotFilter::of_reads(&encode("GET a"));
+        let conflicts = |lines: &[&str], reads, follows_entry| {
+            let commands = Vec::from_iter(lines.iter().flat_map(|line| encode(line)));
+            let payload = entry::of_internal_commands(&commands, 5);
+            Renewals::new(payload, reads, follows_entry).conflict_with(6, || &slots)
+        };
+        for (write, expected) in [
+            ("DELEX a IFEQ 1", true),
+            ("DEL a", true),
+            ("INCR a", true),
+            ("SET a 1 NX", true),
+            ("SET a 1 KEEPTTL", true),
+            ("SET a 1 PX 9", false),
+            ("MSET a 1", false),
+            ("INCR c", false),
+        ] {
+            let none = PipelinedReads::default;
+            assert!(!conflicts(&[write, "SET b 1"], none(), false), "{write}");
+            assert_eq!(conflicts(&["SET b 1", write], none(), false), expected);
+            assert_eq!(conflicts(&[write], none(), true), expected, "{write}");
+        }
+        let local = PipelinedReads {
+            local: vec![Arc::new(BatchOrigin {
+                reads: encode("EXISTS a"),
+                ..BatchOrigin::default()
+            })],
+            forwarded: None,
+        };
+        let forwarded = PipelinedReads {
+            local: Vec::new(),
+            forwarded: Some(Box::new(slots.clone())),
+        };
+        for reads in [local, forwarded] {
+            assert!(conflicts(&["SET b 1"], reads, false));
         }
     }
 
