@@ -27,11 +27,11 @@ use crate::base::slot_set::SlotSet;
 use crate::catalog::{Attempt, version};
 use crate::net::resp::Args;
 
-use super::fan_out::{FLUSH_ID, is_part};
+use super::fan_out::{FLUSH_ID, flushed_slots, is_part};
 use super::move_step::MoveStep;
 use super::moves::MOVE_STEP_ID;
 use super::spec::{Flags, KeyScope, Keys, Route, Spec};
-use super::transaction::{EXEC_SPEC, for_each_db_key_without_catalog};
+use super::transaction::{EXEC_ID, EXEC_SPEC, for_each_db_key_without_catalog};
 
 pub use super::cross_group_division::{Division, Part, is_divisible};
 
@@ -150,8 +150,15 @@ pub fn carries_part(id: u16) -> bool {
     matches!(id, PREPARE_ID | DECIDE_ID | COLLECT_ID)
 }
 
-/// The slots of a command's keys, in ascending order.
+/// The slots of a command's keys, or those that its part flushes, in ascending order.
 pub fn key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
+    let part = match spec.id {
+        EXEC_ID => Some(args),
+        id => carries_part(id).then(|| args.skip(1)),
+    };
+    if let Some(flushed) = part.and_then(flushed_slots) {
+        return flushed.iter().collect();
+    }
     let mut slots = Vec::new();
     for_each_db_key_without_catalog(spec, 0, args, &mut |_, key| slots.push(slot_of(key)));
     slots.sort_unstable();

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::base::slot::slot_of;
+use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
 use crate::net::resp::{Args, Error, Token, parse_int, reply_len};
 
 use super::cross_group_scripts::PartScripts;
+use super::fan_out::{FLUSH_ID, has_flushed, is_flush};
 use super::multi_shard::MultiShardKind;
 use super::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};
 use super::session::WatchedKey;
@@ -49,6 +51,8 @@ enum ReplySource {
     Group(u16),
     /// Holds the group of each key.
     Divided(MultiShardKind, Vec<u16>),
+    /// Every group flushes its slots.
+    Flush,
 }
 
 /// A request, divided by the owners of its slots.
@@ -64,7 +68,7 @@ pub struct Division<'c> {
 }
 
 impl<'c> Division<'c> {
-    /// Divides an encoded `__exec` or [divisible](is_divisible) command. Commands without keys go to `last_group`,
+    /// Divides an encoded `__exec`, flush or [divisible](is_divisible) command. Commands without keys go to `last_group`,
     /// which must own one of the keys. Returns `None` if the request is malformed. O(bytes).
     pub fn new(
         request: &'c [u8],
@@ -81,6 +85,10 @@ impl<'c> Division<'c> {
             is_only_if_absent: spec.name == "msetnx" && !args.len().is_multiple_of(2),
             is_plain_read: true,
         };
+        if is_flush(spec) {
+            division.add_flush(owner_of);
+            return Some(division);
+        }
         if spec.id != EXEC_ID {
             division.add_command(request, owner_of, last_group)?;
             return Some(division);
@@ -148,6 +156,24 @@ impl<'c> Division<'c> {
         Some(())
     }
 
+    fn add_flush(&mut self, owner_of: &dyn Fn(u16) -> u16) {
+        for slot in SlotSet::all().iter() {
+            self.parts
+                .entry(owner_of(slot))
+                .or_default()
+                .slots
+                .push(slot);
+        }
+        for part in self.parts.values_mut() {
+            let slots = SlotSet::from_slots(part.slots.iter().copied()).to_string();
+            let arguments = [slots.as_bytes(), self.request];
+            part.commands
+                .push(encode(FLUSH_ID, self.header.db, &arguments));
+        }
+        self.sources.push(ReplySource::Flush);
+        self.is_plain_read = false;
+    }
+
     fn add_to_group(&mut self, group: u16, command: Vec<u8>) {
         self.parts.entry(group).or_default().commands.push(command);
         self.sources.push(ReplySource::Group(group));
@@ -184,6 +210,11 @@ impl<'c> Division<'c> {
                 ReplySource::Group(group) => {
                     out.extend_from_slice(take_reply(unread.get_mut(group)?)?)
                 }
+                ReplySource::Flush => match unread.values().find(|reply| !has_flushed(reply)) {
+                    None => out.extend_from_slice(b"+OK\r\n"),
+                    Some(error) if error.starts_with(b"-") => out.extend_from_slice(error),
+                    Some(_) => return None,
+                },
                 ReplySource::Divided(kind, owners) => {
                     let mut by_group = BTreeMap::new();
                     for group in owners {

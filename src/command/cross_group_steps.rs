@@ -17,7 +17,7 @@ use super::cross_group::{
     MISROUTED_REPLY, PREPARE_ID, RESOLVE_ID, StepHead, YIELD_ID, causes_of, key_slots,
 };
 use super::cross_group_scripts::PartScripts;
-use super::fan_out::requested_slots;
+use super::fan_out::{can_flush, flushed_slots, requested_slots};
 use super::mutation::{self, Trailer};
 use super::spec::{Outcome, Spec};
 use super::transaction::{
@@ -65,6 +65,10 @@ fn may_run(context: &mut Context<'_>, attempt: &Attempt, part: Args<'_>) -> bool
     !has_key && are_watched_keys_unchanged(context, part)
 }
 
+fn is_unable_to_flush(catalog: &Catalog, part: Args<'_>) -> bool {
+    flushed_slots(part).is_some_and(|slots| !can_flush(catalog, &slots))
+}
+
 /// Checks that a part's scripts can run. Returns `None` if this group's users or libraries are not the coordinator's, so
 /// that the attempt must be repeated.
 fn check_scripts<'c>(
@@ -94,6 +98,7 @@ fn prepare(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
         .is_some_and(|served| slots.is_subset(&served.slots))
         || !attempt.participants.contains(&catalog.group_id())
         || catalog.lock(&attempt.id).is_some()
+        || is_unable_to_flush(catalog, part)
     {
         return Ok(Reply::Raw(MISROUTED_REPLY.into()));
     }
@@ -121,7 +126,10 @@ fn prepare(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
 fn decide(context: &mut Context<'_>, args: Args<'_>, run: impl RunQueued) -> Outcome<'static> {
     let head = StepHead::decode(args.get(1)).ok_or(Error::SYNTAX)?;
     let (attempt, part, catalog) = (&head.attempt, args.skip(1), context.catalog);
-    if attempt.decider != catalog.group_id() || catalog.is_closed() {
+    if attempt.decider != catalog.group_id()
+        || catalog.is_closed()
+        || is_unable_to_flush(catalog, part)
+    {
         return Ok(Reply::Raw(MISROUTED_REPLY.into()));
     }
     let is_aborted =

@@ -11,13 +11,14 @@ use crate::base::limits::DATABASES;
 use crate::base::metrics::KeyspaceInfo;
 use crate::base::slot::{Placement, slot_of};
 use crate::base::slot_set::SlotSet;
-use crate::catalog::version;
+use crate::catalog::{Catalog, version};
 use crate::data::keyspace::{EntryRef, ScanOrderRange};
-use crate::net::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply, Token};
 
 use super::context::Context;
 use super::families::keys::{ScanOptions, position_of_cursor, random_entry};
 use super::group_split::parse_scan_range;
+use super::mutation;
 use super::script_calls::RunNested;
 use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
 use super::transaction::decode_queued_command;
@@ -31,7 +32,8 @@ pub const RANDOM_KEY_ID: u16 = 691;
 /// shard, the number is the prefix length that a slice needs. Otherwise it is 0.
 pub const COUNT_ID: u16 = 692;
 /// `__flush slots command`: runs an encoded `FLUSHDB` or `FLUSHALL`, or covers nothing if that could remove keys of
-/// other slots. The whole group gives one reply, whose string is the slots that it owns.
+/// other slots. The whole group gives one reply, whose string is the slots that it owns. From cluster version 5 on, it
+/// can be a group's part of a transaction, which then locks `slots`.
 pub const FLUSH_ID: u16 = 693;
 
 const fn spec(id: u16, name: &'static str, arity: i32, handler: Option<Handler>) -> Spec {
@@ -146,9 +148,35 @@ pub fn take_key_counts(bytes: &mut &[u8]) -> Option<KeyspaceInfo> {
     })
 }
 
+/// Whether `spec` is a client's flush.
+pub fn is_flush(spec: &Spec) -> bool {
+    matches!(spec.name, "flushall" | "flushdb")
+}
+
+/// The slots of the `__flush` that a part of a transaction consists of, if it does.
+pub(super) fn flushed_slots(part: Args<'_>) -> Option<SlotSet> {
+    let command = part.try_get(2)?;
+    let header = mutation::parse_header(command).filter(|header| header.id == FLUSH_ID)?;
+    requested_slots(mutation::parse_args(command, header, &mut Vec::new())?).ok()
+}
+
+/// Whether a group's reply to `__flush` says that it has run.
+pub(super) fn has_flushed(mut reply: &[u8]) -> bool {
+    matches!(Token::take(&mut reply), Some(Token::Array(_)))
+        && matches!(Token::take(&mut reply), Some(Token::Bulk([_, ..])))
+}
+
+/// Whether the group can flush if it is asked for `slots`.
+///
 /// A flush empties whole databases. So it must wait while they hold keys that some group will serve but that this part
 /// would not cover: those of a paused move, of an undecided split, or of an import that may be handed over as it is.
 /// It aborts the attempt of any other move, whose source stays responsible for the slots.
+pub(super) fn can_flush(catalog: &Catalog, slots: &SlotSet) -> bool {
+    slots.intersection(catalog.active_slots()) == *catalog.owned_slots()
+        && catalog.undecided_split().is_none()
+        && !catalog.import().is_some_and(|import| import.is_ready)
+}
+
 pub(super) fn flush(
     context: &mut Context<'_>,
     args: Args<'_>,
@@ -156,10 +184,7 @@ pub(super) fn flush(
 ) -> Outcome<'static> {
     let (covered, catalog) = (covered_slots(context, args)?, context.latest_catalog());
     let owned = catalog.owned_slots().to_string().into_bytes();
-    if covered != *catalog.owned_slots()
-        || catalog.undecided_split().is_some()
-        || catalog.import().is_some_and(|import| import.is_ready)
-    {
+    if !can_flush(catalog, &covered) {
         return part_reply(&SlotSet::empty(), 0, owned);
     }
     let mut spans = Vec::new();

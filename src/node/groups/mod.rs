@@ -258,6 +258,9 @@ impl Groups {
                     self.forwarding
                         .push_reply(ForwardedCommandReply::returned(command, OVERTAKEN_MESSAGE));
                 }
+                Placement::AllSlots if self.transactions.is_flush_over_groups(&command) => {
+                    transactions.push(command)
+                }
                 Placement::AllSlots => fan_out::start(&self.forwarding, command, is_overdue),
                 Placement::SeveralSlots => transactions.push(command),
                 _ => self.forwarding.queue(command, is_overdue, now_ms),

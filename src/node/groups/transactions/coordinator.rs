@@ -14,12 +14,14 @@ use crate::base::limits::{
     LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX, RECOVERY_EPOCH_STEP,
 };
 use crate::base::retry::{Backoff, Deadline};
-use crate::catalog::{Attempt, GroupPosition};
+use crate::base::slot_set::SlotSet;
+use crate::catalog::{Attempt, Feature, GroupPosition};
 use crate::command::cross_group::{
     COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part, StepHead,
     key_slots,
 };
-use crate::command::{EXEC_ID, decode_queued_command, mutation};
+use crate::command::fan_out::is_flush;
+use crate::command::{EXEC_ID, by_id, decode_queued_command, mutation};
 use crate::net::resp::{Error, Failure, Protocol, Token, is_null_reply, parse_int};
 use crate::node::groups::ForwardedCommandReply;
 use crate::node::order::abandoned::AbandonedRequests;
@@ -54,7 +56,20 @@ struct Coordinator<'g> {
     optimistic_read_count: usize,
 }
 
+fn is_encoded_flush(request: &[u8]) -> bool {
+    let spec = mutation::parse_header(request).and_then(|header| by_id(header.id));
+    spec.is_some_and(is_flush)
+}
+
 impl Transactions {
+    /// Whether a keyspace-wide command is a flush that runs as a transaction, because several groups have slots.
+    pub fn is_flush_over_groups(&self, request: &ForwardedCommand) -> bool {
+        let map = self.node.map();
+        is_encoded_flush(&request.command)
+            && self.node.catalog().supports(Feature::AtomicFlush)
+            && !map.routed_slots(map.owner_of(0)).is_all()
+    }
+
     pub(super) async fn coordinate(
         self: &Rc<Self>,
         request: &ForwardedCommand,
@@ -134,7 +149,10 @@ impl Coordinator<'_> {
         let mut spans = Vec::new();
         let (spec, _, args) =
             decode_queued_command(request, &mut spans).expect("an encoded command");
-        let mut slots = key_slots(spec, args);
+        let mut slots = match is_flush(spec) {
+            true => SlotSet::all().iter().collect(),
+            false => key_slots(spec, args),
+        };
         if slots.is_empty() {
             // The ACL has denied all queued commands at `EXEC`, so any group can reply.
             slots.push(0);
@@ -203,6 +221,9 @@ impl Coordinator<'_> {
             .fold((u16::MAX, 0), |(first, last), group| {
                 (first.min(group), last.max(group))
             });
+        if first == last && is_encoded_flush(request) {
+            return Ok(self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)));
+        }
         if first == last {
             let durability = (!self.caller.is_read).then_some(self.durability);
             return check(self.send(slots[0], request.to_vec(), durability).await);
