@@ -48,6 +48,9 @@ impl Docs {
                 "module|list" if !Feature::ModuleTypes.is_in(version) => {
                     "Returns an empty list, because quorate loads no modules."
                 }
+                "readonly" if !Feature::OneServerByDefault.is_in(version) => {
+                    "Switches this connection to stale reads, which any node can serve."
+                }
                 name if !Feature::ClusterWideClients.is_in(version) => {
                     summary_for_one_node(name).unwrap_or(spec.summary)
                 }

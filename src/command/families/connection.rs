@@ -125,7 +125,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "readonly",
             1,
             FAST_FLAGS,
-            "Switches this connection to stale reads, which any node can serve.",
+            "Lets a follower serve this connection's reads, at readonly-consistency.",
         )
     },
     Spec {

@@ -20,7 +20,8 @@ use crate::base::address::NodeAddress;
 use crate::base::config::Config;
 use crate::base::escape;
 use crate::catalog::{
-    Catalog, CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, Row, Table, version,
+    Catalog, CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, Row, Table, is_former_default,
+    version, version_of_setting,
 };
 use crate::command::{ConfiguredUsers, users};
 use crate::raft::response::{parse_error, unsupported};
@@ -106,17 +107,26 @@ impl InitialSettings {
         change
     }
 
+    /// [`InitialSettings::change`] without the settings that `version` lacks, if they ask for its behaviour anyway.
+    pub fn change_at(&self, version: u16) -> CatalogChange {
+        let mut change = self.change();
+        change.rows.retain(|row| {
+            let (name, value) = (text_of(&row.name), row.value.as_deref().map(text_of));
+            row.table != Table::Settings
+                || version_of_setting(&name) <= version
+                || !is_former_default(&name, &value.unwrap_or_default())
+        });
+        change
+    }
+
     /// The cluster version that [`InitialSettings::change`] needs, and the setting that needs it.
     pub fn required_version(&self) -> (u16, String) {
         let of_row = |row: &Row| match row.table {
-            Table::Settings => (
-                crate::catalog::version_of_setting(&text_of(&row.name)),
-                subject_of(row),
-            ),
+            Table::Settings => (version_of_setting(&text_of(&row.name)), subject_of(row)),
             Table::Partition => (version::SECOND, subject_of(row)),
             _ => (version::FIRST, String::new()),
         };
-        let change = self.change();
+        let change = self.change_at(version::FIRST);
         change
             .rows
             .iter()

@@ -247,7 +247,11 @@ impl CatalogProposer {
     fn initial_change(&self, version: u16) -> Option<CatalogChange> {
         let (required, setting) = self.initial_settings.required_version();
         if required <= version {
-            return Some(self.initial_settings.change().with_version(version));
+            return Some(
+                self.initial_settings
+                    .change_at(version)
+                    .with_version(version),
+            );
         }
         if !self.has_logged_waiting.replace(true) {
             tracing::warn!(
