@@ -2,8 +2,12 @@
 //!
 //! When one of those fails for lack of a quorum, the backlog has waited too, and is *overdue*. Its requests that need
 //! the missing quorum fail at once, instead of waiting for another timeout (`node::core::overdue`).
+//!
+//! When a write is refused, the backlog's writes get the same refusal. The client has sent them in the belief that they
+//! follow that write.
 
 use crate::base::clock;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::OVERDUE_BACKLOG_MS;
 
 /// Whether a client's backlog is overdue.
@@ -16,6 +20,8 @@ pub struct Backlog {
     /// The next `dated_bytes` of requests had arrived by `dated_ms`, on the monotonic clock.
     dated_bytes: usize,
     dated_ms: u64,
+    /// Why and when a write was refused that the backlog has waited behind.
+    refusal: Option<Box<(Unavailable, u64)>>,
 }
 
 impl Backlog {
@@ -45,6 +51,30 @@ impl Backlog {
         self.failed_ms = Some(clock::monotonic_ms());
     }
 
+    /// Records that a write was refused. A redirection does not count, because cluster clients expect no order from it.
+    #[cold]
+    pub(super) fn on_write_refused(&mut self, reason: Unavailable) {
+        if reason.had_no_effect() && reason.code() != ErrorCode::Moved {
+            self.refusal = Some(Box::new((reason, clock::monotonic_ms())));
+        }
+    }
+
+    #[inline]
+    pub fn has_refusal(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// The error for a write of the backlog. It lapses like the overdue state, or a client that always has a backlog could
+    /// never write again.
+    #[cold]
+    pub fn refusal(&mut self) -> Option<Unavailable> {
+        let failed_ms = self.failed_ms.unwrap_or(0);
+        self.refusal.take_if(|refusal| {
+            clock::monotonic_ms() > refusal.1.max(failed_ms) + OVERDUE_BACKLOG_MS
+        });
+        self.refusal.as_ref().map(|refusal| refusal.0.clone())
+    }
+
     /// Records that the backlog fills the transport's buffer.
     pub fn on_buffer_full(&mut self) {
         self.buffer_full_ms = Some(clock::monotonic_ms());
@@ -61,8 +91,10 @@ impl Backlog {
     #[inline]
     pub fn on_new_request(&mut self) {
         let is_recent = |full_ms| clock::monotonic_ms() <= full_ms + OVERDUE_BACKLOG_MS;
-        if self.failed_ms.is_some() && !self.buffer_full_ms.is_some_and(is_recent) {
-            self.failed_ms = None;
+        if (self.failed_ms.is_some() || self.refusal.is_some())
+            && !self.buffer_full_ms.is_some_and(is_recent)
+        {
+            (self.failed_ms, self.refusal) = (None, None);
         }
     }
 }

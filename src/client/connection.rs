@@ -22,7 +22,8 @@ use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::data::acl::User;
 use crate::net::resp::{
-    Args, Failure, Protocol, Reply, encode, encode_bulk, encode_unavailable, is_tagged, parse_int,
+    Args, Failure, Protocol, Reply, decode_unavailable, encode, encode_bulk, encode_unavailable,
+    is_tagged, parse_int,
 };
 use crate::psync;
 use crate::shard::connection_order::{ConnectionOrder, InFlight};
@@ -30,6 +31,7 @@ use crate::shard::{Caller, DEMOTED_TO_REPLICA_ERROR};
 
 use super::backlog::Backlog;
 use super::blocking::{BlockingState, WaitHandle};
+use super::direct_reads::DirectReads;
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
 use super::reply_marks::{OutputProgress, ReplyMarks};
@@ -38,6 +40,8 @@ use super::script_attempt::ScriptAttempt;
 use super::source_link::SourceLinkStatus;
 use super::splices::ZeroCopyValues;
 use super::view::ClientView;
+
+mod repetition;
 
 /// Gives request handling access to the clients that are connected to one core.
 pub trait Clients {
@@ -170,6 +174,7 @@ pub struct Client {
     holds_requests_until_idle: bool,
     /// Limits the reads in flight, ordered or remote.
     pub read_window: ReadWindow,
+    pub direct_reads: DirectReads,
     /// Queries in flight for the versions of keys named in `WATCH`.
     watch_queries_in_flight: u32,
     /// Bytes of replies that wait for an older reply, or for [`Client::release_held_reply`].
@@ -492,14 +497,22 @@ impl Client {
         caller: &Caller,
         write: &mut dyn FnMut(&mut Vec<u8>),
     ) -> usize {
-        let mut bytes = 0;
+        if self.may_affect_repetition(caller) && self.discard_if_repeated(caller) {
+            return 0;
+        }
+        let (mut bytes, mut refusal) = (0, None);
         self.complete(caller.seq, caller.is_ordered(), &mut |out| {
             let before = out.len();
             write(out);
             bytes = out.len() - before;
+            if !caller.is_read && is_tagged(&out[before..]) {
+                refusal = decode_unavailable(&out[before..]);
+            }
         });
         if caller.is_read {
-            self.read_window.on_reply(bytes);
+            self.on_read_done(caller, bytes);
+        } else if let Some(reason) = refusal {
+            self.backlog.on_write_refused(reason);
         }
         bytes
     }
@@ -507,6 +520,9 @@ impl Client {
     /// Like [`Client::complete_request`], for a bulk string that may be sent zero-copy.
     pub fn complete_request_zero_copy(&mut self, caller: &Caller, value: &Bytes) -> usize {
         let index = caller.seq.wrapping_sub(self.oldest_seq) as usize;
+        if self.may_affect_repetition(caller) && self.discard_if_repeated(caller) {
+            return 0;
+        }
         let is_plain = self.supports_zero_copy && caller.is_read && !self.blocking.is_in_flight();
         let Some(awaited @ ReplySlot::Pending) =
             self.reply_slots.get_mut(index).filter(|_| is_plain)
@@ -516,7 +532,7 @@ impl Client {
         *awaited = ReplySlot::ZeroCopy(value.clone());
         self.held_bytes += value.len();
         self.decrement_in_flight(caller.is_ordered());
-        self.read_window.on_reply(value.len());
+        self.on_read_done(caller, value.len());
         self.flush_ready_replies();
         value.len()
     }
@@ -821,6 +837,7 @@ impl Client {
         self.blocking.is_in_flight()
             || self.script.is_pending()
             || self.holds_requests
+            || self.direct_reads.is_overtaken()
             || self.holds_requests_until_idle
             || self.snapshot.is_some()
             || self.reply_slots.len() >= REPLIES_OUTSTANDING_MAX
@@ -855,6 +872,7 @@ impl Client {
             + outstanding
             + session
             + self.deferred_pushes.capacity()
+            + self.direct_reads.memory_bytes()
     }
 
     /// Frees the empty buffers.
@@ -866,6 +884,7 @@ impl Client {
         }
         if self.reply_slots.is_empty() {
             self.reply_slots.shrink_to(0);
+            self.direct_reads = DirectReads::default();
         }
     }
 

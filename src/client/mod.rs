@@ -10,6 +10,7 @@
 mod backlog;
 mod blocking;
 mod connection;
+mod direct_reads;
 mod filter;
 mod forwarding;
 mod read_window;

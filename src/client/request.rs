@@ -4,7 +4,7 @@ use crate::catalog::{Catalog, Feature};
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Renames, Spec, by_id, custom, may_run_scripts, mutation};
 use crate::net::resp::{Args, Error, Failure, Reply};
-use crate::shard::{Caller, CallerPath};
+use crate::shard::{Caller, CallerPath, ReadStart};
 
 use super::Client;
 
@@ -39,6 +39,8 @@ pub struct DirectCommands {
     pub callers: Vec<Caller>,
     /// One command for each caller, in the log's encoding (see [`mutation`]).
     pub commands: Vec<u8>,
+    /// For reads of a shard: when the first was sent.
+    pub start: ReadStart,
 }
 
 impl Client {

@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //! - A connection's commands on one slot run in the order in which the client sent them. One that cannot is refused.
-//! - With `ordered-pipelines`, no write of a connection is visible before an earlier one.
+//! - With `ordered-pipelines`, that holds across slots too, except for reads that may be stale.
+//! - A write that has waited behind a refused one is refused too (`client/backlog.rs`).
 //! - A read never sees a later write of its connection.
 //! - A write is sent again only if it has certainly not run.
 //!
@@ -14,7 +15,8 @@
 //! |---|---|
 //! | The group's slots change, so a new request takes another route than an earlier one. | [`ConnectionOrder::may_route`] |
 //! | A coordinator runs a request, in a queue of its own. | the same, and [`ConnectionOrder::may_forward`] |
-//! | Writes on different slots commit on their own, or one waits for a lock or a move. | [`ConnectionOrder::order_write`] |
+//! | Requests on different slots run on their own, or one waits for a lock or a move. | [`ConnectionOrder::order_request`] |
+//! | Reads that bypass the log run on several shards at once. | `client/direct_reads.rs` |
 //! | A lock ends between two batches. | [`ConnectionOrder::may_join_batch`] |
 //! | A group serves a slot again after it has declined a command. | [`Handback`], [`ConnectionOrder::may_requeue`] |
 //! | A read is sent again or delayed while a later write may run. | [`LaterWrites`] |
@@ -59,19 +61,19 @@ pub struct ConnectionOrder {
     slot_change_count: u32,
     /// The requests in flight are over several slots.
     spans_slots: bool,
-    /// Under `ordered-pipelines`, the target of the writes in flight.
-    write_target: Option<Placement>,
-    /// The next write has waited for one on another slot, so more are likely to follow it.
-    has_waiting_write: bool,
+    /// Under `ordered-pipelines`, the target of the ordered requests in flight.
+    ordered_target: Option<Placement>,
+    /// The next request has waited for one on another slot, so more are likely to follow it.
+    has_waiting_request: bool,
     /// The number of the last batch with a request of this connection, or 0.
     last_batch: u64,
     /// The sequence number of that request.
     last_batched_seq: u32,
 }
 
-/// How a write keeps its place among those of its connection.
+/// How a request keeps its place among those of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteOrder {
+pub enum RequestOrder {
     /// It takes its usual route.
     Direct,
     /// It queues on the coordinator, where it shares a transaction with its neighbours.
@@ -80,36 +82,36 @@ pub enum WriteOrder {
 }
 
 impl ConnectionOrder {
-    /// Under `ordered-pipelines`, decides about a write for `target`. Writes on one slot keep their order anyway, and so
-    /// do those in the coordinator's queue, which a write may join if it `can_chain`.
-    pub fn order_write(
+    /// Under `ordered-pipelines`, decides about a request for `target`. Requests on one slot keep their order anyway, and
+    /// so do those in the coordinator's queue, which a request may join if it `can_chain`.
+    pub fn order_request(
         &mut self,
         target: Placement,
         can_chain: bool,
         in_flight: InFlight,
-    ) -> WriteOrder {
-        let is_chained = (self.is_chaining(in_flight) || self.has_waiting_write) && can_chain;
+    ) -> RequestOrder {
+        let is_chained = (self.is_chaining(in_flight) || self.has_waiting_request) && can_chain;
         let target = if is_chained {
             Placement::SeveralSlots
         } else {
             target
         };
-        if *self.write_target.get_or_insert(target) != target {
-            self.has_waiting_write = true;
-            return WriteOrder::Wait;
+        if *self.ordered_target.get_or_insert(target) != target {
+            self.has_waiting_request = true;
+            return RequestOrder::Wait;
         }
-        self.has_waiting_write &= is_chained;
+        self.has_waiting_request &= is_chained;
         if is_chained {
-            WriteOrder::Chained
+            RequestOrder::Chained
         } else {
-            WriteOrder::Direct
+            RequestOrder::Direct
         }
     }
 
-    /// Whether the requests in flight are in the coordinator's queue, with a write among them.
+    /// Whether the requests in flight are in the coordinator's queue.
     pub fn is_chaining(&mut self, in_flight: InFlight) -> bool {
-        self.write_target.take_if(|_| in_flight.ordered == 0);
-        self.write_target == Some(Placement::SeveralSlots)
+        self.ordered_target.take_if(|_| in_flight.ordered == 0);
+        self.ordered_target == Some(Placement::SeveralSlots)
     }
 
     /// Whether a request for `target` may be routed now. Those in flight may be rerouted if the group's slots have changed
@@ -140,7 +142,7 @@ impl ConnectionOrder {
     #[inline]
     pub fn on_forwarded(&mut self, target: Placement) {
         self.spans_slots |= target == Placement::SeveralSlots;
-        self.has_waiting_write &= !self.spans_slots;
+        self.has_waiting_request &= !self.spans_slots;
     }
 
     /// Where slots can be locked: whether a request may join batch `number`. A connection has requests in one batch at a
@@ -242,11 +244,6 @@ impl LaterWrites {
     /// Adds the writes among these commands.
     pub fn add(&mut self, callers: &[Caller]) {
         self.0.extend(callers.iter().filter(|one| !one.is_read));
-    }
-
-    /// Adds the connections of all these commands, which run together with a write.
-    pub fn add_batch(&mut self, callers: &[Caller]) {
-        self.0.extend(callers);
     }
 
     /// Whether a write follows any of these commands.

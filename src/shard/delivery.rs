@@ -212,6 +212,8 @@ pub enum CallerPath {
     Direct,
     /// As `Direct`, but linearizable under the leader's lease. It needs a read index if the shard cannot answer it.
     Leased,
+    /// Replaces `Direct` or `Leased` if the read may see a later state than the reads that its connection sent after it.
+    Late,
 }
 
 /// The placeholder that a batch from another node has instead of the number of its originating core.

@@ -80,6 +80,7 @@ pub use loan::{Loan, LoanId, ShardMessage};
 pub use ownership::{ForwardedCommand, RemoteWait};
 pub use plan::{Plan, PlanOptions};
 pub use planner::IsConfined;
+pub use reads::ReadStart;
 pub use router::{Recipients, Router, RouterLinks};
 pub use snapshot::SnapshotStep;
 pub use waiting::{DEMOTED_TO_REPLICA_ERROR, UnblockReason, WaitedKeys, WaiterRetry};

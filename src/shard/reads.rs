@@ -2,25 +2,46 @@
 //! *delivery* (a committed entry, or ordered reads) that must be applied first, so that writes appear in log order
 //! (`router.rs`). A read also waits while any of its slots is *lent* to another shard for a cross-shard command. It goes
 //! through the log's order after all if it meets an expired key that a write in flight could renew.
+//!
+//! A read that may see more than the state at its [`ReadStart`] is answered as *late*, so that its connection repeats the
+//! reads behind it (`client/direct_reads.rs`).
 
-use crate::command::{KeyScope, Spec, for_each_db_key, mutation, observes_expiry};
+use crate::base::key_version::Version;
+use crate::command::{Group, KeyScope, Spec, for_each_db_key, mutation, observes_expiry};
 use crate::data::keyspace::Database;
 use crate::net::resp::Args;
 
-use super::delivery::Caller;
+use super::delivery::{Caller, CallerPath};
 use super::execute::{Command, Host};
 use super::ownership::{Decline, placement_of};
 use super::worker::Shard;
 
+/// The state that a direct read was sent at. No read that is sent later can see an earlier one.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReadStart {
+    /// The log index that had been routed to the shards.
+    index: u64,
+    now_ms: u64,
+}
+
 /// A direct read that waits for a fence or a lent slot.
 pub(super) struct DeferredRead {
-    origin: usize,
     caller: Caller,
     bytes: Vec<u8>,
+    start: ReadStart,
     now_ms: u64,
 }
 
 impl Shard {
+    /// The start of the direct reads that this shard's core sends now.
+    #[inline]
+    pub fn read_start(&self, now_ms: u64) -> ReadStart {
+        ReadStart {
+            index: self.fences.routed_index(),
+            now_ms,
+        }
+    }
+
     /// Whether a new read must wait for a delivery, or queue behind earlier reads that are still waiting for one.
     #[inline]
     pub fn must_wait_for_fence(&self) -> bool {
@@ -49,15 +70,15 @@ impl Shard {
     /// Defers a read until the shard has passed its current fence. Call it only if [`Shard::must_wait_for_fence`].
     pub fn defer_read_until_fence(
         &mut self,
-        origin: usize,
         caller: Caller,
         bytes: Vec<u8>,
+        start: ReadStart,
         now_ms: u64,
     ) {
         let read = DeferredRead {
-            origin,
             caller,
             bytes,
+            start,
             now_ms,
         };
         self.fenced_reads
@@ -67,16 +88,34 @@ impl Shard {
     /// Runs a direct read immediately, or defers it until its fence is passed and none of its slots is lent.
     pub fn read(
         &mut self,
-        origin: usize,
         caller: Caller,
         bytes: &[u8],
-        now_ms: u64,
+        (start, now_ms): (ReadStart, u64),
         host: &mut impl Host,
     ) {
+        let now_ms = now_ms.max(start.now_ms);
         match self.must_wait_for_fence() {
-            true => self.defer_read_until_fence(origin, caller, bytes.to_vec(), now_ms),
-            false => self.read_past_fence(origin, caller, bytes, now_ms, host),
+            true => self.defer_read_until_fence(caller, bytes.to_vec(), start, now_ms),
+            false => self.read_past_fence(caller, bytes, (start, now_ms), host),
         }
+    }
+
+    /// Whether the reply to a read can differ from the one at `start`.
+    #[inline]
+    fn may_differ_from_start(&self, read: &Command<'_>, start: ReadStart) -> bool {
+        let database = self.keyspace.db(read.header.db.into());
+        let may_be_written = self.fences.routed_index() != start.index;
+        let may_have_expired = read.now_ms > start.now_ms && database.has_expiries();
+        if !may_be_written && !may_have_expired {
+            return false;
+        }
+        // The state of a consumer group changes without the key's version.
+        let has_version = read.spec.is_single_key() && read.spec.group != Group::Stream;
+        let Some(key) = mutation::first_argument(read.bytes).filter(|_| has_version) else {
+            return true;
+        };
+        may_be_written && Version(database.version_of(key, read.now_ms)).index() > start.index
+            || may_have_expired && database.has_expired_since(key, start.now_ms, read.now_ms)
     }
 
     /// Whether a read at `now_ms` might find a key or field expired that an entry in flight will find alive.
@@ -130,7 +169,7 @@ impl Shard {
             && *fence <= self.finished_delivery_id
             && let Some((_, read)) = self.fenced_reads.pop_front()
         {
-            self.read_past_fence(read.origin, read.caller, &read.bytes, read.now_ms, host);
+            self.read_past_fence(read.caller, &read.bytes, (read.start, read.now_ms), host);
         }
     }
 
@@ -138,7 +177,7 @@ impl Shard {
     pub(super) fn run_reads_awaiting_lent_slots(&mut self, now_ms: u64, host: &mut impl Host) {
         for _ in 0..self.held_reads.len() {
             if let Some(read) = self.held_reads.pop_front() {
-                self.read_past_fence(read.origin, read.caller, &read.bytes, now_ms, host);
+                self.read_past_fence(read.caller, &read.bytes, (read.start, now_ms), host);
             }
         }
     }
@@ -146,17 +185,17 @@ impl Shard {
     #[inline]
     fn read_past_fence(
         &mut self,
-        origin: usize,
         caller: Caller,
         bytes: &[u8],
-        now_ms: u64,
+        (start, now_ms): (ReadStart, u64),
         host: &mut impl Host,
     ) {
         if !self.can_read_any_key() && self.touches_lent_slot(bytes) {
             self.held_reads.push_back(DeferredRead {
-                origin,
                 caller,
                 bytes: bytes.to_vec(),
+                // Later reads overtake it on this shard, where no fence keeps them from missing what it sees.
+                start: ReadStart { index: 0, ..start },
                 now_ms,
             });
             return;
@@ -164,12 +203,16 @@ impl Shard {
         let Some((header, spec)) = self.decode(bytes) else {
             return;
         };
-        let command = Command {
+        let late = Caller {
+            path: CallerPath::Late,
+            ..caller
+        };
+        let mut command = Command {
             spec,
             header,
             bytes,
-            caller: Some(&caller),
-            origin,
+            caller: Some(&late),
+            origin: caller.origin(),
             local_batch: None,
             id: (0, 0),
             now_ms,
@@ -192,6 +235,9 @@ impl Shard {
         }
         if self.must_read_in_log_order(&command) {
             return host.resubmit_read(caller, &bytes[..header.length]);
+        }
+        if !self.may_differ_from_start(&command, start) {
+            command.caller = Some(&caller);
         }
         self.execute(&command, &mut [], host);
     }

@@ -31,6 +31,8 @@ pub(super) struct Fences {
     shards: Arc<[CachePadded<AtomicU64>]>,
     /// The last delivery that may change the slots, locks or users by which a core admits a read.
     catalog: Arc<CachePadded<AtomicU64>>,
+    /// The log index of the last entry that was routed. It is set after the fences, and before any shard gets the entry.
+    routed_index: Arc<CachePadded<AtomicU64>>,
 }
 
 impl Fences {
@@ -38,7 +40,13 @@ impl Fences {
         Fences {
             shards: (0..shards).map(|_| CachePadded::default()).collect(),
             catalog: Arc::default(),
+            routed_index: Arc::default(),
         }
+    }
+
+    #[inline]
+    pub(super) fn routed_index(&self) -> u64 {
+        self.routed_index.load(Ordering::SeqCst)
     }
 
     #[inline]
@@ -160,6 +168,9 @@ impl Router {
                 delivery.id,
                 if is_any_key_reachable { all } else { involved },
             );
+        }
+        if !delivery.payload.is_empty() || delivery.snapshot_to_install.is_some() {
+            (self.fences.routed_index).store(delivery.index, Ordering::SeqCst);
         }
         involved.extend(origins);
         if is_for_all || needs_all_keyspaces && !self.may_be_quiet(delivery) {

@@ -323,11 +323,11 @@ impl Cluster {
         if self.setup.has_eventually_consistent_db {
             line += " --eventual-databases 14";
         }
-        if self.setup.is_cluster_scope {
-            line += " --keyspace-scope cluster";
-            if self.setup.orders_pipelines {
-                line += " --ordered-pipelines yes";
-            }
+        if !self.setup.is_cluster_scope {
+            line += " --keyspace-scope group";
+        }
+        if !self.setup.orders_pipelines {
+            line += " --ordered-pipelines no";
         }
         if machine.is_witness {
             line += " --witness yes";

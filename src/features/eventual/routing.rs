@@ -157,8 +157,7 @@ impl<H: Host> EventualRunner<'_, H> {
 
     /// Queues a command for another core.
     fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
-        client.read_window.start();
-        let seq = client.reserve_remote_reply();
+        let seq = client.reserve_direct_reply();
         let caller = client.caller(self.state.core, request.id, seq);
         let out = self.state.outbox.add_to(core);
         let command = (request.spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
@@ -186,6 +185,7 @@ impl<H: Host> EventualRunner<'_, H> {
                     return self.state.inbox.push_front(DirectCommands {
                         callers: batch.callers[index..].to_vec(),
                         commands: commands.to_vec(),
+                        start: batch.start,
                     });
                 }
                 let length =

@@ -2,7 +2,8 @@
 //!
 //! - A subscription changes only once all earlier replies on the connection are written, so no message precedes the
 //!   confirmation of `SUBSCRIBE` or follows that of `UNSUBSCRIBE`.
-//! - `PUBLISH` waits for the connection's earlier writes, since a subscriber may react to the message by reading them.
+//! - `PUBLISH` waits for the connection's earlier writes and reads, since a subscriber may react to the message by reading
+//!   or changing their keys.
 
 use crate::base::clock;
 use crate::base::glob::Pattern;
@@ -21,7 +22,10 @@ impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
     pub fn handle_publish_command(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, spec, args } = request;
-        if client.has_ordered_request_in_flight() || !self.has_publish_capacity() {
+        if client.has_ordered_request_in_flight()
+            || client.direct_reads.is_any_in_flight()
+            || !self.has_publish_capacity()
+        {
             return Flow::Retry;
         }
         let publisher = || Publisher::Client {

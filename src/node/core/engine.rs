@@ -20,7 +20,7 @@ use crate::base::metrics::{CoreMetrics, Rates, Stage};
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, Feature, Source};
-use crate::client::DirectCommands;
+use crate::client::{DirectCommands, RerunQueue};
 use crate::command::custom;
 use crate::command::session::NodeIdentity;
 use crate::data::acl::Users;
@@ -107,6 +107,8 @@ pub struct Engine {
     pub(in crate::node) outbox: Outboxes,
     pub(in crate::node) deferred: DeferredWork,
     pub(in crate::node) overdue: OverdueRequests,
+    /// The clients whose direct reads have to be repeated.
+    pub(in crate::node) overtaken_clients: RerunQueue,
     pub(in crate::node) scatter_gather: ScatterGather,
     pub(in crate::node) auth_throttle: AuthThrottle,
     pub(in crate::node) sentinel_clients: SentinelClients,
@@ -328,6 +330,7 @@ impl Engine {
             outbox,
             deferred: DeferredWork::default(),
             overdue: OverdueRequests::default(),
+            overtaken_clients: RerunQueue::default(),
             scatter_gather: ScatterGather::default(),
             auth_throttle: AuthThrottle::default(),
             sentinel_clients,

@@ -565,6 +565,7 @@ impl Engine {
                 let rest = DirectCommands {
                     callers: reads.callers[index..].to_vec(),
                     commands: commands.to_vec(),
+                    start: reads.start,
                 };
                 return self.deferred.reads.push((from, rest));
             }
@@ -576,7 +577,7 @@ impl Engine {
             let (command, rest) = commands.split_at(length);
             commands = rest;
             let mut host = self.outbox.shard_host(&mut self.metrics, clients);
-            shard.read(caller.origin(), *caller, command, now_ms, &mut host);
+            shard.read(*caller, command, (reads.start, now_ms), &mut host);
         }
     }
 

@@ -158,6 +158,7 @@ impl EventLoop {
     fn run_steps(&self, engine: &mut Engine, clients: &mut impl Clients) -> bool {
         engine.renew_budget_for_lagging_shard();
         let mut is_busy = engine.receive(clients);
+        is_busy |= engine.repeat_overtaking_reads(clients);
         is_busy |= engine.poll_key_expiry();
         is_busy |= engine.snapshot_step(clients, &self.parker);
         is_busy |= engine.poll_slot_scan();

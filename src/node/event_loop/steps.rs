@@ -228,6 +228,7 @@ impl Engine {
         self.outbox.mailbox.mesh.has_messages()
             || !self.outbox.mailbox.to_self.is_empty()
             || !self.deferred.reads.is_empty()
+            || !self.overtaken_clients.borrow().is_empty()
             || self.deferred.defrag.is_urgent
             || !self.outbox.routing.forwards.is_empty()
             || self.eventual.has_commands()

@@ -17,12 +17,12 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::command::{by_id, mutation};
 use crate::node::raft_status::{RaftRole, RaftStatus};
-use crate::shard::connection_order::LaterWrites;
+use crate::shard::connection_order::Connections;
 use crate::shard::{BatchOrigin, Caller};
 
 use super::call_id::CallId;
 use super::output::{Outgoing, Output};
-use super::queue::{Batch, BatchQueue};
+use super::queue::BatchQueue;
 use super::remote::{Outcome, RemoteReplies, RemoteRequest};
 use super::sender::{Call, CallItem, ItemResult, Sender};
 
@@ -108,19 +108,8 @@ impl Proxy {
     ) -> Option<u64> {
         assert!(self.is_idle(), "only one proxy call may be in flight");
         let mut call = Call::new(leader);
-        // Batches that were already proposed or forwarded must complete first. An earlier read of one of their
-        // connections stays with them, because the leader would run it after their writes.
-        let mut sent = LaterWrites::default();
-        for batch in queue.iter_mut().filter(|batch| !batch.is_unsent()) {
-            sent.add_batch(&batch.origin.callers);
-        }
-        #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ProxyReadPastWrite) {
-            sent = LaterWrites::default();
-        }
-        let may_proxy =
-            |batch: &&mut Batch| batch.is_unsent() && !sent.follows_any(&batch.origin.callers);
-        for batch in queue.iter_mut().take_while(may_proxy) {
+        let count = proxiable_count(queue);
+        for batch in queue.iter_mut().take(count) {
             let proxied = ProxiedBatch {
                 number: batch.number,
                 writes: batch.commands_as_shared_bytes(),
@@ -234,6 +223,30 @@ impl Proxy {
         }
         is_orphaned
     }
+}
+
+/// How many batches at the front of the queue may be proxied.
+///
+/// A batch that was already proposed or forwarded runs here when it commits, and so do the reads ahead of it. The leader
+/// is past that position. So a batch stays if one of its connections has a later request among those.
+fn proxiable_count(queue: &mut BatchQueue) -> usize {
+    let batches = Vec::from_iter(queue.iter_mut().map(|batch| &*batch));
+    let Some(last_sent) = batches.iter().rposition(|batch| !batch.is_unsent()) else {
+        return batches.len();
+    };
+    let (mut later, mut count) = (Connections::default(), last_sent);
+    for (index, batch) in batches[..=last_sent].iter().enumerate().rev() {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ProxyReadPastWrite) {
+            later.clear();
+        }
+        let callers = &batch.origin.callers;
+        if !batch.is_unsent() || callers.iter().any(|caller| later.contains(caller)) {
+            count = index;
+        }
+        later.extend(callers);
+    }
+    count
 }
 
 /// Whether a node in this state must proxy its clients' requests to the leader.

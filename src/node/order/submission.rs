@@ -33,7 +33,10 @@ impl Submission {
         Submission {
             local: BatchOrigin {
                 core: caller.origin(),
-                callers: vec![caller],
+                callers: vec![Caller {
+                    path: CallerPath::Late,
+                    ..caller
+                }],
                 reads: command.to_vec(),
                 submitted_ms: clock::monotonic_ms(),
                 on_lock: OnLock::Run,

@@ -21,6 +21,7 @@ use crate::shard::Shard;
 use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;
 use super::monitor::is_immediate_in_multi;
+use super::routing::refusal_of_earlier_write;
 use super::sampling::sample_request;
 use super::write::wakeups::{must_await_waiters, must_transaction_await_waiters};
 
@@ -248,6 +249,12 @@ impl Engine {
             && runs_on_eventually_consistent_db(spec)
         {
             return self.run_on_eventually_consistent_db(client, request);
+        }
+        if unlikely(client.backlog.has_refusal())
+            && (spec.writes() || spec.is_publish_command())
+            && let Some(reason) = refusal_of_earlier_write(self, client)
+        {
+            return self.refuse(client, reason);
         }
         let is_plain = spec.is_single_key() && self.outbox.routing.slot_change_count == 0;
         if is_plain || spec.route == Route::Session {

@@ -8,7 +8,10 @@
 
 use crate::base::clock;
 use crate::base::config::Consistency;
-use crate::client::{Client, Flow, Request, encode_client_command};
+use crate::base::hint::unlikely;
+use crate::base::limits::OUTPUT_PAUSE_BYTES;
+use crate::client::{Client, Clients, Flow, Request, encode_client_command};
+use crate::command::session::ReplyMode;
 use crate::command::{Group, KeyMisses, RERUN, Spec, mutation, run_read};
 use crate::data::keyspace::Event;
 use crate::features::pubsub::Scripts;
@@ -56,7 +59,16 @@ impl Engine {
         let Some(path) = self.direct_path(client, spec) else {
             return self.read_in_log_order(client, request, slot);
         };
-        match &self.shard {
+        let follows_read = client.direct_reads.is_any_in_flight();
+        if !follows_read {
+            client.direct_reads.clear();
+        } else if client.direct_reads.bytes() > OUTPUT_PAUSE_BYTES || self.notifies_misses() {
+            // A repetition would notify of a miss twice.
+            return Flow::Retry;
+        }
+        let is_kept = follows_read && client.session.reply_mode == ReplyMode::On;
+        let seq = client.next_reply_seq();
+        let flow = match &self.shard {
             Some(local)
                 if local.id() == shard
                     && local.can_read_any_key()
@@ -65,7 +77,48 @@ impl Engine {
                 self.read_local(client, request, path)
             }
             _ => self.read_remote(client, request, (slot, shard), path),
+        };
+        if is_kept && flow == Flow::Continue {
+            let caller = Caller {
+                path,
+                ..client.caller(self.core, request.id, seq)
+            };
+            let (oldest_seq, header) = (
+                client.in_flight().oldest_seq,
+                (spec.id, slot, client.session.db),
+            );
+            let mut reads = std::mem::take(&mut client.direct_reads);
+            reads.keep(caller, oldest_seq, &self.overtaken_clients, |out| {
+                encode_client_command(client, &self.catalog, out, header, args)
+            });
+            client.direct_reads = reads;
         }
+        flow
+    }
+
+    /// Repeats the direct reads that may have overtaken an earlier one (`client/direct_reads.rs`). Returns whether there
+    /// were any.
+    #[inline]
+    pub(in crate::node) fn repeat_overtaking_reads(&mut self, clients: &mut impl Clients) -> bool {
+        if !unlikely(!self.overtaken_clients.borrow().is_empty()) {
+            return false;
+        }
+        for id in self.overtaken_clients.take() {
+            let Some(client) = clients.client(id) else {
+                continue;
+            };
+            client.repeat_direct_reads(|caller, command, is_leased| {
+                let order = match is_leased {
+                    true => ReadOrder::Queued {
+                        last_write_batch: 0,
+                    },
+                    false => ReadOrder::Immediate,
+                };
+                let write = |reads: &mut Vec<u8>| reads.extend_from_slice(command);
+                self.writes.push_read(caller, order, write);
+            });
+        }
+        true
     }
 
     /// How this connection's next read may bypass the log, if at all.
@@ -172,9 +225,8 @@ impl Engine {
         if !client.read_window.has_capacity() {
             return Flow::Retry;
         }
-        client.read_window.start();
         self.metrics.counters.leased_reads += u64::from(path == CallerPath::Leased);
-        let seq = client.reserve_remote_reply();
+        let seq = client.reserve_direct_reply();
         let caller = Caller {
             path,
             ..client.caller(self.core, id, seq)
@@ -183,10 +235,13 @@ impl Engine {
         if let Some(local) = local {
             let mut bytes = Vec::new();
             encode_client_command(client, &self.catalog, &mut bytes, command, args);
-            local.defer_read_until_fence(self.core, caller, bytes, now_ms);
+            local.defer_read_until_fence(caller, bytes, local.read_start(now_ms), now_ms);
             return Flow::Continue;
         }
         let reads = self.outbox.reads.add_to(core);
+        if let Some(own) = self.shard.as_ref().filter(|_| reads.callers.is_empty()) {
+            reads.start = own.read_start(now_ms);
+        }
         encode_client_command(client, &self.catalog, &mut reads.commands, command, args);
         reads.callers.push(caller);
         Flow::Continue

@@ -2,7 +2,7 @@
 //! group's slot is forwarded or redirected, and one over several slots is rejected unless it can be divided. A cluster
 //! of one group runs all cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
-use crate::base::config::Durability;
+use crate::base::config::{Consistency, Durability};
 use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
 use crate::base::slot::{Placement, slot_of};
@@ -17,7 +17,7 @@ use crate::features::pubsub::Scripts;
 use crate::net::resp::{Args, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
-use crate::shard::connection_order::WriteOrder;
+use crate::shard::connection_order::RequestOrder;
 use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::scope::{answers_for_other_groups, has_cluster_scope, is_cluster_scope};
@@ -34,10 +34,11 @@ impl Engine {
         let Request { spec, args, .. } = request;
         let mut target = placement_in_scope(spec, args, has_cluster_scope(self, client));
         if self.orders_writes(client) {
-            match order_in_pipeline(client, (spec, args), target) {
-                WriteOrder::Direct => {}
-                WriteOrder::Chained => target = Placement::SeveralSlots,
-                WriteOrder::Wait => return Flow::Retry,
+            let may_be_stale = self.consistency_of(client) != Consistency::Linearizable;
+            match order_in_pipeline(client, (spec, args), target, may_be_stale) {
+                RequestOrder::Direct => {}
+                RequestOrder::Chained => target = Placement::SeveralSlots,
+                RequestOrder::Wait => return Flow::Retry,
             }
         }
         if self.could_overtake(client, target) {
@@ -78,7 +79,7 @@ impl Engine {
         served.is_none_or(|served| target != Placement::FirstGroup && served.can_run(target))
     }
 
-    /// Whether a connection's writes must become visible in order, although their slots may lie in several groups.
+    /// Whether a connection's requests must take effect in order, although their slots may lie in several groups.
     #[inline]
     pub(super) fn orders_writes(&self, client: &Client) -> bool {
         self.catalog.orders_pipelines() && answers_for_other_groups(self, client)
@@ -316,23 +317,33 @@ impl Engine {
     }
 }
 
-/// Under `ordered-pipelines`, decides how a command keeps its place. A read joins the writes before it rather than wait
-/// for them.
+/// The error for a write that has waited behind a refused one, unless the connection's writes need not keep their order.
+pub(super) fn refusal_of_earlier_write(
+    engine: &Engine,
+    client: &mut Client,
+) -> Option<Unavailable> {
+    let is_ordered = !engine.catalog.is_partitioned() || engine.orders_writes(client);
+    client.backlog.refusal().filter(|_| is_ordered)
+}
+
+/// Under `ordered-pipelines`, decides how a command keeps its place. A read that `may_be_stale` waits for no other slot,
+/// but joins the writes before it rather than wait for them.
 fn order_in_pipeline(
     client: &mut Client,
     (spec, args): (&Spec, Args<'_>),
     target: Placement,
-) -> WriteOrder {
+    may_be_stale: bool,
+) -> RequestOrder {
     // In a transaction, a command would not block, and a pop could not be undone.
     let can_chain =
         matches!(target, Placement::Slot(_)) && !spec.blocks(args) && !spec.flags.has(Flags::POP);
     let in_flight = client.in_flight();
-    if spec.writes() {
-        return client.order.order_write(target, can_chain, in_flight);
+    if spec.writes() || !may_be_stale {
+        return client.order.order_request(target, can_chain, in_flight);
     }
     match client.order.is_chaining(in_flight) && can_chain && spec.is_single_key() {
-        true => WriteOrder::Chained,
-        false => WriteOrder::Direct,
+        true => RequestOrder::Chained,
+        false => RequestOrder::Direct,
     }
 }
 

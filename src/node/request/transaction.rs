@@ -35,12 +35,13 @@ use crate::net::resp::{
 use crate::node::core::engine::Engine;
 use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
 use crate::shard::ForwardedCommand;
-use crate::shard::connection_order::WriteOrder;
+use crate::shard::connection_order::RequestOrder;
 
 use super::dispatch::runs_on_eventually_consistent_db;
 use super::handlers::{SessionHandlers, session_handler};
 use super::once::check_transaction_once;
 use super::reserve::reserve_memory_for_transaction;
+use super::routing::refusal_of_earlier_write;
 use super::scope::{is_cluster_scope, multi_shard_header_slot};
 use super::transaction_order::{keep_reply_for_exec, run_early_commands, select_early_commands};
 use super::{monitor, once};
@@ -405,7 +406,7 @@ impl Engine {
         let in_flight = client.in_flight();
         if client.has_remote_request_in_flight()
             || self.orders_writes(client)
-                && client.order.order_write(target, false, in_flight) == WriteOrder::Wait
+                && client.order.order_request(target, false, in_flight) == RequestOrder::Wait
             || self.could_overtake(client, target)
         {
             return true;
@@ -501,6 +502,9 @@ impl Engine {
             writes,
             durability,
         } = submission;
+        if writes && let Some(reason) = refusal_of_earlier_write(self, client) {
+            return client.reply_error(reason);
+        }
         if self.outbox.routing.slots.is_some() {
             let is_local = self.runs_in_local_group(target);
             self.remember_scripts(spec, args, !is_local);
@@ -654,8 +658,15 @@ impl Engine {
             return self.refuse(client, error);
         }
         let has_capacity = client.has_capacity_for(keys) && (self.has_capacity() || !is_local);
+        // The versions of several slots are read one by one, and not by the coordinator.
+        let in_flight = client.in_flight();
         if !has_capacity
             || client.has_remote_request_in_flight()
+            || self.orders_writes(client)
+                && client
+                    .order
+                    .order_request(target.in_scope(false), false, in_flight)
+                    == RequestOrder::Wait
             || self.must_wait_for_earlier_batch(client, (false, None))
             || self.could_overtake(client, Placement::Anywhere)
         {

@@ -287,7 +287,7 @@ impl Node {
         };
         let shard = shard_of(slot, self.shards.len());
         self.with_shard(shard, |shard, host| {
-            shard.read(0, caller, &bytes, NOW_MS, host)
+            shard.read(caller, &bytes, (shard.read_start(NOW_MS), NOW_MS), host)
         });
     }
 

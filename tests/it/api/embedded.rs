@@ -238,6 +238,7 @@ fn custom_values_move_between_groups_and_a_copy_that_differs_is_kept() {
         builder
             .peers(addresses.clone())
             .setting("groups", "2")
+            .setting("keyspace-scope", "group")
             .start()
             .unwrap()
     });

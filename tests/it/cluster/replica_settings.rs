@@ -16,14 +16,7 @@ fn readonly_connections_read_at_readonly_consistency_on_their_follower() {
     let (mut writer, mut reader) = (cluster.connect(cluster.leader()), cluster.connect(node));
     assert!(reader.run("GET n").is_error("MOVED"));
     assert_eq!(reader.run("READONLY"), ok());
-    assert_eq!(reader.run("CLIENT CONSISTENCY"), bulk("stale"));
-    // The change reaches a connection that has sent `READONLY` already.
-    assert_eq!(
-        cluster
-            .connect(node)
-            .run("CONFIG SET readonly-consistency linearizable"),
-        ok()
-    );
+    assert_eq!(reader.run("CLIENT CONSISTENCY"), bulk("linearizable"));
     for count in 1..=150 {
         assert_eq!(writer.run("INCR n"), integer(count));
         let seen = match count % 3 {
@@ -50,6 +43,7 @@ fn readonly_connections_read_at_readonly_consistency_on_their_follower() {
     let refused = reader.run("GET n");
     assert!(refused.is_error("CLUSTERDOWN"), "{refused:?}");
     assert_eq!(reader.run("WITH CONSISTENCY stale GET n"), bulk("150"));
+    // The change reaches a connection that has sent `READONLY` already.
     assert_eq!(reader.run("CONFIG SET readonly-consistency stale"), ok());
     assert_eq!(reader.run("GET n"), bulk("150"));
 }

@@ -1,6 +1,7 @@
 //! Aborting a `RAFT SPLIT` when the new Raft group does not start, and the handling of nodes that a split has moved to
 //! another group. A split turns learners into a new group, whose id is the first hash slot that it takes over.
 
+use super::scope::GROUP_SCOPE;
 use super::{
     add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up,
     expect_exit, expect_replies, kill_and_wipe, restore, run_status_tool, split_command, split_off,
@@ -53,7 +54,7 @@ fn keyless_events(client: &HttpClient) -> Vec<(u64, String)> {
 
 #[test]
 fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
-    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[3, 2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(4, GROUP_SCOPE).with_cores(&[3, 2, 1, 1]);
     let http = HttpClient::in_namespace_of(&cluster.endpoint(0), free_port());
     let (peers, port) = (cluster.peers(2), http.port.to_string());
     let with_feed = [
@@ -144,7 +145,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
 
 #[test]
 fn a_split_is_aborted_when_its_new_group_does_not_start_in_time() {
-    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[2, 1, 1]);
+    let mut cluster = Cluster::on_loopback(3, GROUP_SCOPE).with_cores(&[2, 1, 1]);
     cluster.bootstrap(1);
     split_off(&mut cluster, 1..2, 8192);
     expect_replies(&mut cluster.connect(1), &[("SET c 1", "OK")]);

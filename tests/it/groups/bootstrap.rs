@@ -8,6 +8,7 @@ use quorate::storage::log::meta::MetaStore;
 
 use quorate::catalog::version::NEWEST;
 
+use super::scope::GROUP_SCOPE;
 use super::{
     await_groups, bootstrap_groups, expect_replies, group_nodes, split_command, split_off,
 };
@@ -17,7 +18,7 @@ use crate::kit::{Cluster, command, eventually, format_reply, ok};
 fn nine_nodes_form_three_groups_that_fail_independently() {
     // One key in each group.
     const KEYS: [&str; 3] = ["b", "c", "a"];
-    let mut cluster = Cluster::on_loopback(9, &[]);
+    let mut cluster = Cluster::on_loopback(9, GROUP_SCOPE);
     let zone_of = |node: usize| format!("zone{}", node / 3);
     bootstrap_groups(&mut cluster, 3, zone_of);
     let groups = [0, 5461, 10922].map(|slot| group_nodes(&cluster, slot));

@@ -1,12 +1,13 @@
 //! Client commands in a cluster whose hash slots are divided between two Raft groups, sent through a node of either
 //! group.
 
+use super::scope::GROUP_SCOPE;
 use super::{HIGH_SLOT_TAG, LOW_SLOT_TAG, bootstrap_groups, expect_replies, group_nodes};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, ok};
 
 /// Starts two groups of two nodes. Returns the cluster and one follower of each group.
 fn start_two_groups() -> (Cluster, [usize; 2]) {
-    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[1, 4, 2, 3]);
+    let mut cluster = Cluster::on_loopback(4, GROUP_SCOPE).with_cores(&[1, 4, 2, 3]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
     let follower = |slot| {
         let mut nodes = group_nodes(&cluster, slot).into_iter();

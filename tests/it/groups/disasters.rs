@@ -9,6 +9,7 @@ use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use super::scope::GROUP_SCOPE;
 use super::{
     add_learners, await_groups, await_healthy, await_log_message, await_reply, back_up,
     expect_exit, expect_replies, kill_and_wipe, recover, restore, run_status_tool, split_command,
@@ -80,7 +81,7 @@ fn await_changed_catalog(cluster: &Cluster, nodes: &[usize]) {
 /// Returns a cluster in which nodes 0 to 2 form group 0, node 3 is group 8192, and node 4 is group 4096. Node 2 is
 /// stopped, and has missed the split that created group 4096.
 fn cluster_with_a_missed_split() -> Cluster {
-    set_up_missed_split(Cluster::on_loopback(5, &[]))
+    set_up_missed_split(Cluster::on_loopback(5, GROUP_SCOPE))
 }
 
 fn set_up_missed_split(cluster: Cluster) -> Cluster {
@@ -101,7 +102,7 @@ fn set_up_missed_split(cluster: Cluster) -> Cluster {
 
 #[test]
 fn a_leader_that_crashes_right_after_a_split_restarts_knowing_the_new_group_without_a_quorum() {
-    let mut cluster = Cluster::on_loopback(4, &[]);
+    let mut cluster = Cluster::on_loopback(4, GROUP_SCOPE);
     cluster.bootstrap(2);
     add_learners(&mut cluster, 2..4);
     let leader = cluster.leader();
@@ -543,7 +544,7 @@ fn a_wiped_first_group_does_not_bootstrap_a_second_cluster_and_can_be_restored_f
 #[test]
 #[ignore = "takes long"]
 fn a_lost_group_is_restored_from_a_backup_taken_before_its_split() {
-    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[1, 3, 1, 1]);
+    let mut cluster = Cluster::on_loopback(4, GROUP_SCOPE).with_cores(&[1, 3, 1, 1]);
     let folder = tempfile::tempdir().unwrap();
     cluster.bootstrap(1);
     expect_replies(

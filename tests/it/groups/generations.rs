@@ -9,7 +9,7 @@ use super::{
 use crate::api::http::{EventStream, HttpClient, HttpResponse};
 use crate::kit::{Cluster, free_port, ok, program};
 
-const FEED_ARGS: [&str; 2] = ["--change-feed-size", "1mb"];
+const FEED_ARGS: [&str; 4] = ["--change-feed-size", "1mb", "--keyspace-scope", "group"];
 
 /// Starts a node with HTTP, and waits until it has caught up.
 fn start_with_http(cluster: &mut Cluster, node: usize, args: &[&str]) -> HttpClient {

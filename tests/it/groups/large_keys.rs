@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::memory::run_all;
 use super::moves::{await_phase, move_slots, start_move, two_groups};
+use super::scope::GROUP_SCOPE;
 use super::{await_groups, await_reply, dbsize, group_nodes};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply};
 
@@ -126,7 +127,7 @@ fn busy_keys_of_every_type_arrive_intact() {
 
 #[test]
 fn a_half_copied_key_survives_checkpoints_and_restarts_of_the_target() {
-    let mut cluster = Cluster::on_loopback(6, &[]).with_cores(&[1, 2, 1, 4, 2, 1]);
+    let mut cluster = Cluster::on_loopback(6, GROUP_SCOPE).with_cores(&[1, 2, 1, 4, 2, 1]);
     let [low, _] = two_groups(&mut cluster);
     let targets = group_nodes(&cluster, 8192);
     fill_both(&mut cluster.connect(low));

@@ -146,9 +146,15 @@ pub fn group_nodes(cluster: &Cluster, slot: u16) -> Vec<usize> {
         .collect()
 }
 
+/// Runs a command with the scope of the node's own group, as the tools do. `None` if there is no reply.
+fn run_in_group(cluster: &Cluster, node: usize, line: &str) -> Option<Value> {
+    let mut connection = cluster.endpoint(node).open(TEST_TIMEOUT).ok()?;
+    let replies = connection.pipeline(&["CLIENT SETNAME quorate-tool", line]);
+    replies.ok()?.pop()
+}
+
 fn dbsize(cluster: &Cluster, node: usize) -> i64 {
-    cluster
-        .try_run(node, "DBSIZE")
+    run_in_group(cluster, node, "DBSIZE")
         .as_ref()
         .map_or(-1, Value::int)
 }

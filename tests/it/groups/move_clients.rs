@@ -3,12 +3,13 @@
 use std::process::{Command, Stdio};
 
 use super::moves::{fill, move_slots, two_groups};
+use super::scope::GROUP_SCOPE;
 use super::{await_reply, bootstrap_groups, expect_replies, group_nodes, restore};
 use crate::kit::{Cluster, Value, bulk, command, eventually, format_reply, program};
 
 #[test]
 fn a_move_redirects_blocked_clients_aborts_watchers_and_invalidates_tracked_keys() {
-    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2, 3]);
+    let mut cluster = Cluster::on_loopback(2, GROUP_SCOPE).with_cores(&[2, 3]);
     let [low, high] = two_groups(&mut cluster);
     // `{b}` moves, and `{bar}` stays.
     expect_replies(

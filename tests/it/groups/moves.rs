@@ -3,7 +3,7 @@
 use super::splits::run_under_write_load;
 use super::{
     await_groups, await_reply, back_up, bootstrap_groups, dbsize, expect_exit, expect_replies,
-    group_nodes, recover, restore,
+    group_nodes, recover, restore, run_in_group,
 };
 use crate::kit::{Cluster, Connection, eventually, format_reply, program};
 
@@ -208,7 +208,12 @@ fn a_move_completes_after_a_crash_at_each_step() {
         }
     });
     await_groups(&cluster, 2);
-    let count = |node| cluster.connect(node).run("KEYS key:*").elements().len();
+    let count = |node| {
+        run_in_group(&cluster, node, "KEYS key:*")
+            .unwrap()
+            .elements()
+            .len()
+    };
     assert_eq!(count(low) + count(high), 2000);
 }
 

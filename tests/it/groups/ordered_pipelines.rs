@@ -1,4 +1,4 @@
-//! With `ordered-pipelines`, no write of a connection is visible before an earlier one. Of three groups, the keys `b`,
+//! With `ordered-pipelines`, a connection's commands take effect in its order. Of three groups, the keys `b`,
 //! `c` and `a` are in the first, the second and the third.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,8 +12,7 @@ use super::{await_reply, expect_replies};
 use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, format_reply};
 
 fn start(nodes: usize) -> (Cluster, [usize; 3]) {
-    let args = [PATIENT, &["--ordered-pipelines", "yes"]].concat();
-    let mut cluster = Cluster::on_loopback(nodes, &args).with_cores(&[1, 4, 2]);
+    let mut cluster = Cluster::on_loopback(nodes, PATIENT).with_cores(&[1, 4, 2]);
     let nodes = three_groups(&mut cluster);
     (cluster, nodes)
 }
@@ -134,4 +133,28 @@ fn a_full_group_refuses_only_its_own_writes() {
     );
     assert_eq!(replies, [":1", ":1", "-O", ":2", ":0"]);
     expect_replies(&mut connection, &[("MGET b c", "[2 1]")]);
+}
+
+#[test]
+fn no_write_passes_a_refused_one() {
+    let mut cluster = Cluster::on_loopback(3, &["--no-quorum-timeout", "1000"]);
+    let [first, _, third] = three_groups(&mut cluster);
+    cluster.kill(third);
+    await_reply(&cluster, first, "GET a", "-CLUSTERDOWN");
+    let mut connection = cluster.connect(first);
+    for lines in [
+        &["SET a job", "RPUSH b 7", "PUBLISH channel 7"][..],
+        &["SET a job", "GET c", "MULTI", "RPUSH b 7", "EXEC"],
+        &[
+            "SET a job",
+            "EVAL return(redis.call('rpush',KEYS[1],7)) 1 b",
+        ],
+        &["SET c 1", "SET c2 1", "SET a job", "RPUSH b 7"],
+    ] {
+        let replies = connection.pipeline(lines).unwrap();
+        let last = replies.last().unwrap();
+        assert!(last.is_error("CLUSTERDOWN"), "{lines:?}: {replies:?}");
+        // A write that the client sends after it has seen the refusal runs.
+        expect_replies(&mut connection, &[("RPUSH b 1", ":1"), ("LPOP b", "1")]);
+    }
 }

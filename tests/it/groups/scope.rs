@@ -12,6 +12,7 @@ use crate::clients::{python, repository_root};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, program};
 
 pub const CLUSTER_SCOPE: &[&str] = &["--keyspace-scope", "cluster"];
+pub const GROUP_SCOPE: &[&str] = &["--keyspace-scope", "group"];
 
 /// Asserts that the next replies or messages, formatted, start with these texts.
 #[track_caller]
@@ -88,15 +89,13 @@ fn every_node_answers_for_all_groups() {
     let [low, high] = two_groups(&mut cluster);
     let mut connection = cluster.connect(low);
     fill(&mut connection, 1000);
-    assert!(
-        connection.run("DBSIZE").int() < 600,
-        "the default is the scope of a group"
-    );
     expect_replies(
         &mut connection,
         &[
+            ("DBSIZE", ":1000"),
+            ("CONFIG GET keyspace-scope", "[keyspace-scope cluster]"),
+            ("CONFIG GET ordered-pipelines", "[ordered-pipelines yes]"),
             ("CONFIG SET keyspace-scope node", "-ERR"),
-            ("CONFIG SET keyspace-scope cluster", "OK"),
         ],
     );
     for node in 0..4 {
@@ -350,7 +349,7 @@ fn cluster_clients_see_one_shard_and_the_tools_see_every_group() {
 
 #[test]
 fn a_split_counts_only_the_commands_that_the_scope_does_not_keep_working() {
-    let mut cluster = Cluster::on_loopback(2, &[]);
+    let mut cluster = Cluster::on_loopback(2, GROUP_SCOPE);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let (mut connection, split) = (cluster.connect(0), split_command(&cluster, 1..2, ""));
@@ -391,5 +390,92 @@ fn a_split_counts_only_the_commands_that_the_scope_does_not_keep_working() {
             "EXEC"
         ]),
         "OK"
+    );
+}
+
+#[test]
+fn cluster_clients_keep_their_direct_routing_unless_the_scope_is_set() {
+    let mut cluster = Cluster::on_loopback(2, &["--follower-mode", "redirect"]).with_cores(&[3, 2]);
+    let [low, high] = two_groups(&mut cluster);
+    await_reply(&cluster, high, "SET a 1", "OK");
+    await_reply(&cluster, low, "GET a", "-MOVED");
+    let mut connection = cluster.connect(low);
+    assert_eq!(connection.run("CLUSTER SLOTS").elements().len(), 2);
+    expect_replies(
+        &mut connection,
+        &[
+            ("SET b 1", "OK"),
+            ("MGET b c", "-CROSSSLOT"),
+            ("KEYS *", "[b]"),
+            ("MULTI", "OK"),
+            ("FLUSHALL", "QUEUED"),
+            ("EXEC", "[OK]"),
+            ("DBSIZE", ":0"),
+            ("CONFIG SET follower-mode forward", "OK"),
+            ("KEYS *", "[a]"),
+            ("CONFIG SET follower-mode redirect", "OK"),
+            ("CONFIG SET keyspace-scope cluster", "OK"),
+            ("MGET a b", "[1 nil]"),
+        ],
+    );
+}
+
+#[test]
+fn the_defaults_change_with_cluster_version_5_unless_a_file_names_the_former_ones() {
+    for (args, scope) in [(&[][..], "cluster"), (GROUP_SCOPE, "group")] {
+        let mut cluster = Cluster::on_loopback(2, &["--cluster-version-max", "4"]);
+        cluster.bootstrap(2);
+        await_reply(
+            &cluster,
+            0,
+            "CONFIG GET keyspace-scope",
+            "[keyspace-scope group]",
+        );
+        await_reply(
+            &cluster,
+            0,
+            "CONFIG GET ordered-pipelines",
+            "[ordered-pipelines no]",
+        );
+        cluster.stop(1);
+        let first = cluster.address(0);
+        cluster.start(1, &[&["--join", &first], args].concat());
+        cluster.await_writable_voters(2);
+        for node in 0..2 {
+            await_reply(&cluster, node, "CONFIG SET cluster-version-max 5", "OK");
+        }
+        await_reply(
+            &cluster,
+            0,
+            "CONFIG GET ordered-pipelines",
+            "[ordered-pipelines yes]",
+        );
+        await_reply(
+            &cluster,
+            0,
+            "CONFIG GET keyspace-scope",
+            &format!("[keyspace-scope {scope}]"),
+        );
+    }
+}
+
+#[test]
+fn a_flush_never_divides_a_write_over_groups() {
+    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[3, 2]);
+    let [low, high] = two_groups(&mut cluster);
+    let (mut writer, mut flusher) = (cluster.connect(high), cluster.connect(low));
+    for round in 0..150 {
+        writer
+            .send(&crate::kit::command(&["MSET", "a", "1", "b", "1"]))
+            .unwrap();
+        std::thread::sleep(std::time::Duration::from_micros(round * 20));
+        let flush = ["FLUSHALL", "FLUSHDB ASYNC"][round as usize % 2];
+        expect_replies(&mut flusher, &[(flush, "OK")]);
+        assert_eq!(format_reply(&writer.reply().unwrap()), "OK");
+        assert_ne!(writer.run("EXISTS a b").int(), 1, "round {round}");
+    }
+    expect_replies(
+        &mut flusher,
+        &[("SET a 1", "OK"), ("FLUSHALL now", "-ERR"), ("GET a", "1")],
     );
 }

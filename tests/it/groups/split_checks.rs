@@ -3,6 +3,7 @@
 
 use crate::kit::{Cluster, command, eventually, format_reply, ok};
 
+use super::scope::GROUP_SCOPE;
 use super::{add_learners, await_groups, expect_replies, split_command};
 
 /// The commands that `INFO cluster` lists as obstacles to a split. `kind` is `crossslot` (commands that span slots),
@@ -13,7 +14,7 @@ fn commands_blocking_split(cluster: &Cluster, node: usize, kind: &str) -> String
 
 #[test]
 fn a_rejected_split_lists_every_reason() {
-    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[2]);
+    let mut cluster = Cluster::on_loopback(4, GROUP_SCOPE).with_cores(&[2]);
     cluster.bootstrap(3);
     add_learners(&mut cluster, 3..4);
     let follower = (cluster.leader() + 1) % 3;
@@ -46,7 +47,11 @@ fn a_rejected_split_lists_every_reason() {
 
 #[test]
 fn commands_and_clients_that_block_a_split_are_reported_until_resetstat() {
-    let mut cluster = Cluster::on_loopback(2, &["--notify-keyspace-events", "KA"]).with_cores(&[2]);
+    let mut cluster = Cluster::on_loopback(
+        2,
+        &[GROUP_SCOPE, &["--notify-keyspace-events", "KA"]].concat(),
+    )
+    .with_cores(&[2]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let (mut admin, split) = (cluster.connect(1), split_command(&cluster, 1..2, ""));

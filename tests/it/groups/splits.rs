@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate::base::limits::PEER_PRECONNECT_MS;
 
+use super::scope::GROUP_SCOPE;
 use super::{
     HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, await_reply, dbsize, expect_replies,
     split_command,
@@ -235,7 +236,9 @@ fn a_split_under_load_survives_node_kills() {
 
 #[test]
 fn a_split_is_refused_with_its_reason_until_it_is_safe() {
-    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2]);
+    let mut cluster =
+        Cluster::on_loopback(2, &[GROUP_SCOPE, &["--ordered-pipelines", "no"]].concat())
+            .with_cores(&[2]);
     cluster.bootstrap(1);
     add_learners(&mut cluster, 1..2);
     let (mut first, mut learner) = (cluster.connect(0), cluster.connect(1));

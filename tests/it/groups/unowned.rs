@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use super::scope::GROUP_SCOPE;
 use super::{
     HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, expect_replies, split_command,
 };
@@ -57,7 +58,8 @@ fn expect_identical_replicas(cluster: &Cluster, nodes: Range<usize>, keys: i64) 
 
 #[test]
 fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
-    let mut cluster = Cluster::on_loopback(4, &SMALL_LOG_ARGS).with_cores(&[2, 1, 3, 2]);
+    let mut cluster =
+        Cluster::on_loopback(4, &[GROUP_SCOPE, &SMALL_LOG_ARGS].concat()).with_cores(&[2, 1, 3, 2]);
     cluster.bootstrap(3);
     write_keys_in_both_halves(&cluster, KEYS_PER_HALF);
     let leader = cluster.leader();
@@ -98,7 +100,7 @@ fn dropping_unowned_keys_survives_a_leader_crash_and_restarts() {
 
 #[test]
 fn a_member_that_was_down_during_a_split_drops_unowned_keys_on_restart() {
-    let mut cluster = Cluster::on_loopback(4, &[]).with_cores(&[1, 2, 2, 1]);
+    let mut cluster = Cluster::on_loopback(4, GROUP_SCOPE).with_cores(&[1, 2, 2, 1]);
     cluster.bootstrap(3);
     write_keys_in_both_halves(&cluster, 5000);
     let (leader, absent) = (cluster.leader(), cluster.follower());

@@ -65,3 +65,84 @@ fn a_key_that_was_read_as_expired_is_not_renewed() {
         );
     }
 }
+
+#[test]
+fn a_reader_that_finds_a_lock_expired_sees_what_was_written_under_it() {
+    const DELAY_MS: u64 = 30;
+    let Some(mut cluster) = Cluster::with_network(3, &[]).map(|cluster| cluster.with_cores(&[3]))
+    else {
+        return;
+    };
+    cluster.bootstrap(3);
+    cluster.network().set_all_links(LinkFaults {
+        delay: Duration::from_millis(DELAY_MS),
+        ..LinkFaults::default()
+    });
+    let nodes = [cluster.leader(), cluster.follower()];
+    let [mut owners, mut readers] = [(); 2].map(|()| nodes.map(|node| cluster.connect(node)));
+    for round in 0..16 {
+        let (owner, reader) = (&mut owners[round % 2], &mut readers[round / 2 % 2]);
+        let (lock, data, expiry_ms) = (
+            format!("lock{round}"),
+            format!("data{round}"),
+            now_ms() + 400,
+        );
+        assert_eq!(
+            owner.run(&format!("SET {lock} mine PXAT {expiry_ms}")),
+            ok()
+        );
+        // The writes reach the leader shortly before the expiry.
+        let lead_ms = DELAY_MS / 2 + DELAY_MS * (round % 2) as u64;
+        sleep(Duration::from_millis(
+            (expiry_ms - lead_ms).saturating_sub(now_ms()),
+        ));
+        let check = command(&[["DEL", "EXISTS"][round / 4 % 2], &lock]);
+        owner
+            .send(&[command(&["SET", &data, "new"]), check].concat())
+            .unwrap();
+        let travel_ms = DELAY_MS * (round / 2 % 2) as u64;
+        sleep(Duration::from_millis(
+            (expiry_ms + 2 - travel_ms).saturating_sub(now_ms()),
+        ));
+        let seen = reader.run(&format!("MGET {lock} {data}"));
+        assert_eq!(owner.reply().unwrap(), ok());
+        let was_alive = owner.reply().unwrap().int() == 1;
+        assert!(
+            !was_alive || seen.elements() != [Value::Nil, Value::Nil],
+            "round {round}"
+        );
+    }
+}
+
+#[test]
+fn the_reads_of_a_pipeline_never_go_back() {
+    const PAIRS: usize = 8;
+    let server = Server::with_cores(5, &[]);
+    let connect = || Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    let (mut writer, mut reader) = (connect(), connect());
+    let lines = |names: [&str; 2], line: &dyn Fn(String) -> String| {
+        Vec::from_iter((0..PAIRS).flat_map(|pair| names.map(|name| line(format!("{name}{pair}")))))
+    };
+    let reads = vec![lines(["flag", "data"], &|key| format!("GET {key}")); 20].concat();
+    // Every other value is large enough to be sent without a copy.
+    let value = |round: usize| format!("{round:05}{}", "x".repeat(round % 2 * 40_000));
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            for round in 0..300 {
+                let writes = lines(["data", "flag"], &|key| {
+                    format!("SET {key} {}", value(round))
+                });
+                writer.pipeline(&writes).unwrap();
+            }
+        });
+        while !writing.is_finished() {
+            for pair in reader.pipeline(&reads).unwrap().chunks(2) {
+                let [flag, data] = [0, 1].map(|at| pair[at].bytes().first_chunk::<5>());
+                assert!(
+                    flag <= data,
+                    "the flag of round {flag:?}, and then the data of {data:?}"
+                );
+            }
+        }
+    });
+}

@@ -1,9 +1,11 @@
 //! Runs each connection's requests over several slots in order, and those that `ordered-pipelines` chains to them.
-//! Consecutive commands run as one transaction, so that a pipeline shares its commits.
+//! Consecutive commands run as one transaction, so that a pipeline shares its commits. Under `ordered-pipelines`, the
+//! writes that are queued behind a refused one are refused too.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use crate::base::error::Unavailable;
 use crate::base::limits::{MERGED_ARGUMENTS_MAX, MERGED_BYTES_MAX};
 use crate::command::mutation::{self, MutationHeader, Trailer};
 use crate::command::{EXEC_ID, by_id, may_run_scripts};
@@ -118,6 +120,11 @@ fn unmerge(
     Some(run.iter().map(divide).collect())
 }
 
+fn refusal_of_write(reply: &ForwardedCommandReply) -> Option<Unavailable> {
+    let reason = reply.result.as_ref().err()?;
+    (reason.had_no_effect() && !reply.caller.is_read).then(|| reason.clone())
+}
+
 impl Transactions {
     /// Queues requests whose placement is `SeveralSlots`. Their connections have no other kind of request in flight.
     pub fn queue_transactions(self: &Rc<Self>, requests: Vec<ForwardedCommand>, is_overdue: bool) {
@@ -147,21 +154,28 @@ impl Transactions {
             {
                 pipeline.overdue_count = pipeline.requests.len();
             }
+            let refusal = refusal_of_write(&reply);
             self.forwarding.push_reply(reply);
+            refusal
         };
+        let mut refusal = None;
         while let Some((run, mut is_overdue)) = take_run() {
-            if run.len() > 1 {
+            if run.len() > 1 && refusal.is_none() {
                 let merged = self.coordinate(&merge(&run), is_overdue).await;
                 if let Some(replies) = unmerge(&run, &merged) {
-                    replies.into_iter().for_each(send);
+                    replies.into_iter().for_each(|reply| drop(send(reply)));
                     continue;
                 }
                 is_overdue |= merged.has_timed_out;
             }
             for request in &run {
-                let reply = self.coordinate(request, is_overdue).await;
+                let reply = match refusal.clone().filter(|_| !request.caller.is_read) {
+                    Some(reason) => ForwardedCommandReply::failed(request.caller, reason),
+                    None => self.coordinate(request, is_overdue).await,
+                };
                 is_overdue |= reply.has_timed_out;
-                send(reply);
+                let is_ordered = self.node.catalog().orders_pipelines();
+                refusal = send(reply).filter(|_| is_ordered).or(refusal);
             }
         }
         pipelines.borrow_mut().remove(&id);

@@ -22,7 +22,11 @@ struct NodePair {
 
 impl NodePair {
     fn new(cores: [usize; 2]) -> NodePair {
-        let cluster = Cluster::on_loopback(2, &["--change-feed-size", "1mb"]).with_cores(&cores);
+        let cluster = Cluster::on_loopback(
+            2,
+            &["--change-feed-size", "1mb", "--keyspace-scope", "group"],
+        )
+        .with_cores(&cores);
         let clients =
             [0, 1].map(|node| HttpClient::in_namespace_of(&cluster.endpoint(node), free_port()));
         let mut pair = NodePair { cluster, clients };

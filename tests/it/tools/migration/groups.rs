@@ -392,7 +392,8 @@ fn restoring_a_slot_range_uses_the_newest_backup_of_each_slot() {
 fn allow_partial_backs_up_the_other_groups_while_one_is_down() {
     let temp_dir = tempfile::tempdir().unwrap();
     let path = |name: &str| temp_dir.path().join(name);
-    let mut cluster = Cluster::on_loopback(2, &[]).with_cores(&[2]);
+    // Under the scope `cluster`, the last complete backup would be kept too.
+    let mut cluster = Cluster::on_loopback(2, &["--keyspace-scope", "group"]).with_cores(&[2]);
     cluster.bootstrap(1);
     assert_eq!(cluster.try_run(0, "FLUSHALL"), Some(ok()));
     write_test_data(cluster.connect(0));
