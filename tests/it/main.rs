@@ -18,6 +18,7 @@ mod groups;
 #[path = "../history/mod.rs"]
 mod history;
 mod node;
+mod one_server;
 mod packages;
 mod releases;
 mod server;
