@@ -141,8 +141,12 @@ fn parse_resp3(rest: &mut &str) -> ReplyTree {
     }
 }
 
-/// (command, argument) pairs that were added after Redis 7.2.
-const ARGUMENTS_ADDED_AFTER_7_2: &[(&str, &str)] = &[("xreadgroup", "min-idle-time")];
+/// (command, argument) pairs that were added after Redis 7.2, or that only quorate has.
+const ADDED_ARGUMENTS: &[(&str, &str)] = &[
+    ("xreadgroup", "min-idle-time"),
+    ("client|kill", "local"),
+    ("client|list", "local"),
+];
 
 /// The reference servers, oldest first.
 const REFERENCE_SERVERS: [&str; 3] = ["redis-7.2", "redis-8", "valkey-9"];
@@ -247,9 +251,7 @@ fn command_docs_match_redis() {
                             true => tree.without_fields(&["key_spec_index"]),
                             false => tree,
                         };
-                        let later = ARGUMENTS_ADDED_AFTER_7_2
-                            .iter()
-                            .find(|(command, _)| command == name);
+                        let later = ADDED_ARGUMENTS.iter().find(|(command, _)| command == name);
                         Some(later.map_or(tree.clone(), |(_, argument)| {
                             tree.without_argument(argument)
                         }))
