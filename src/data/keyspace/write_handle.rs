@@ -405,7 +405,8 @@ impl<'g> WriteHandle<'g> {
             &mut self.database.tombstones,
             &mut self.database.deleted_keys,
         );
-        let previous = tombstones.last_deletion(slot);
+        // A checkpoint keeps no deletion that precedes the last flush, so only the later of the two is the same on all replicas.
+        let previous = tombstones.slot_version(slot);
         let version = if is_expired && !self.uses_legacy_versions {
             let version = expired_version(entry.view().version());
             tombstones.merge(slot, version);

@@ -14,7 +14,8 @@ const WRITES: [&str; 8] = [
     "RENAME b e",
     "LPOP list",
     "EVAL return(redis.call('incr','c')) 0",
-    "__evict d",
+    // The version of the first write in the log.
+    "__evict d \0\0\0\x01\0\0\0\0",
     "SWAPDB 0 1",
     "FLUSHALL",
 ];
