@@ -20,7 +20,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// The hash tag of a key, or the whole key if it has none.
-fn tag_of(key: &[u8]) -> &[u8] {
+pub fn tag_of(key: &[u8]) -> &[u8] {
     let tag = memchr::memchr(b'{', key).and_then(|open| {
         let rest = &key[open + 1..];
         Some(&rest[..memchr::memchr(b'}', rest)?])

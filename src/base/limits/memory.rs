@@ -151,7 +151,7 @@ pub const MEMORY_SHORT_DIVISOR: u64 = 16;
 /// covers tens of thousands of deletions in a database, for about 2 MB.
 pub const DELETED_KEYS_PER_SLOT_MIN: usize = 4;
 
-/// How many recently deleted keys a slot remembers, for a busy hash tag. Each deletion searches them.
+/// How many recently deleted keys a slot remembers while they all have one hash tag. Each deletion searches them.
 pub const DELETED_KEYS_PER_SLOT_MAX: usize = 128;
 
 /// A deletion is recent if its slot's last one is at most this many log entries later. A transaction takes a few round

@@ -19,12 +19,15 @@ use crate::base::key_version::Version;
 use crate::base::limits::{
     DELETED_KEYS_PER_SLOT_MAX, DELETED_KEYS_PER_SLOT_MIN, RECENT_DELETION_ENTRIES,
 };
-use crate::base::slot::SLOTS;
+use crate::base::slot::{SLOTS, tag_of};
 use crate::base::tombstones::{deletion_order, later_version, write_version};
 use crate::data::value::chunk::{self, DeletedKey, DeletedKeysRecord};
 use crate::rt::memory::{ExemptBytes, round_up_to_size_class};
 
 const SLOTS_PER_BLOCK: usize = 256;
+
+/// The bits of a key's hash that come from its hash tag.
+const TAG_MASK: u32 = 0xff;
 
 /// The lists of consecutive slots, shared copy-on-write with a running snapshot.
 type Block = Arc<[SlotDeletions; SLOTS_PER_BLOCK]>;
@@ -51,17 +54,24 @@ impl SlotDeletions {
         let index = self
             .keys
             .partition_point(|known| order(known) < order(&key));
+        if self.keys.len() <= DELETED_KEYS_PER_SLOT_MIN {
+            // Most lists never grow further.
+            self.keys.reserve_exact(1);
+        }
         self.keys.insert(index, key);
     }
 
     /// Raises the floor to at least `floor`, and over the keys that exceed the limits.
     fn trim(&mut self, floor: u64) {
         let index_of = |key: &DeletedKey| Version(write_version(key.version)).index();
-        let newest = self.keys.last().map_or(0, index_of);
-        let old =
-            (self.keys).partition_point(|key| index_of(key) + RECENT_DELETION_ENTRIES < newest);
-        let kept =
-            (self.keys.len() - old).clamp(DELETED_KEYS_PER_SLOT_MIN, DELETED_KEYS_PER_SLOT_MAX);
+        let recent_of_one_tag = self.keys.last().map_or(0, |newest| {
+            let is_related = |key: &&DeletedKey| {
+                (key.hash ^ newest.hash) & TAG_MASK == 0
+                    && index_of(key) + RECENT_DELETION_ENTRIES >= index_of(newest)
+            };
+            self.keys.iter().rev().take_while(is_related).count()
+        });
+        let kept = recent_of_one_tag.clamp(DELETED_KEYS_PER_SLOT_MIN, DELETED_KEYS_PER_SLOT_MAX);
         let forgotten = self.keys.iter().nth_back(kept).map_or(0, |key| key.version);
         self.floor = later_version(self.floor, later_version(floor, forgotten));
         let floor = deletion_order(self.floor);
@@ -194,7 +204,7 @@ impl DeletedKeysSnapshot {
 }
 
 fn hash_of(key: &[u8]) -> u32 {
-    xxh3_64(key) as u32
+    xxh3_64(key) as u32 & !TAG_MASK | xxh3_64(tag_of(key)) as u32 & TAG_MASK
 }
 
 #[cfg(test)]
@@ -209,12 +219,17 @@ mod tests {
         Version::new(index, 0).0
     }
 
+    /// The keys from 1,000 on have no hash tag.
+    fn name(key: u64) -> String {
+        format!("{}{key}", if key < 1000 { "{tag}" } else { "" })
+    }
+
     fn delete(lists: &mut DeletedKeys, key: u64, version: u64) {
-        lists.record((SLOT, &key.to_le_bytes()), version, at(1));
+        lists.record((SLOT, name(key).as_bytes()), version, at(1));
     }
 
     fn bound(lists: &DeletedKeys, key: u64) -> Option<u64> {
-        lists.last_deletion_max(SLOT, &key.to_le_bytes())
+        lists.last_deletion_max(SLOT, name(key).as_bytes())
     }
 
     #[test]
@@ -237,6 +252,16 @@ mod tests {
     }
 
     #[test]
+    fn keys_without_a_common_tag_leave_a_short_list() {
+        let mut lists = DeletedKeys::default();
+        (1000..1100).for_each(|key| delete(&mut lists, key, at(key)));
+        let keys = &lists.list(SLOT).unwrap().keys;
+        assert_eq!(keys.len(), DELETED_KEYS_PER_SLOT_MIN);
+        assert_eq!(keys.capacity(), DELETED_KEYS_PER_SLOT_MIN + 1);
+        assert_eq!(bound(&lists, 1000), Some(at(1095)));
+    }
+
+    #[test]
     fn earlier_copies_do_not_change_a_loaded_list() {
         let (mut lists, mut chunks) = (DeletedKeys::default(), Vec::new());
         for step in 1..600u64 {
@@ -244,7 +269,11 @@ mod tests {
                 0 => expired_version(at(step * step / 80)),
                 _ => at(2 + step * step / 64),
             };
-            delete(&mut lists, step * 7 % 190, version);
+            delete(
+                &mut lists,
+                step * 7 % 190 + 1000 * u64::from(step % 47 == 0),
+                version,
+            );
             let mut bytes = Vec::new();
             chunk::start_chunk(&mut bytes);
             lists.snapshot().write(0, usize::MAX, &mut bytes);

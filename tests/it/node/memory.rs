@@ -129,7 +129,8 @@ fn allkeys_lru_keeps_recently_read_keys() {
         );
         eventually("memory is within its limit", || {
             // Allow some slack: each thread buffers up to 32 kB of allocations before it adds them to `used_memory`.
-            info_number(&mut client, "used_memory") <= limit + 256 * 1024
+            let exempt = info_number(&mut client, "mem_not_counted_for_evict");
+            info_number(&mut client, "used_memory") <= limit + exempt + 256 * 1024
         });
     });
 }

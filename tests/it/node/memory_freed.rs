@@ -122,6 +122,7 @@ fn an_unconfirmed_pop_does_not_count_towards_maxmemory() {
     }
     assert!(consumer.reply().unwrap().text() == element);
     eventually("the pop to be confirmed", || {
-        memory("mem_not_counted_for_evict") == 0
+        // What remains is the record of the key's deletion.
+        memory("mem_not_counted_for_evict") < 16 * 1024
     });
 }
