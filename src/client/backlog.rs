@@ -54,9 +54,16 @@ impl Backlog {
     /// Records that a write was refused. A redirection does not count, because cluster clients expect no order from it.
     #[cold]
     pub(super) fn on_write_refused(&mut self, reason: Unavailable) {
-        if reason.had_no_effect() && reason.code() != ErrorCode::Moved {
-            self.refusal = Some(Box::new((reason, clock::monotonic_ms())));
-        }
+        let reason = match reason.code() {
+            _ if !reason.had_no_effect() => return,
+            ErrorCode::Moved => return,
+            // The message of this code is about one command.
+            code @ ErrorCode::TryAgain => {
+                code.with("the command has not run: an earlier write of its connection was refused")
+            }
+            _ => reason,
+        };
+        self.refusal = Some(Box::new((reason, clock::monotonic_ms())));
     }
 
     #[inline]

@@ -72,6 +72,9 @@ impl SimConnections {
     /// Queues an inline command. If the process dies first, no reply arrives.
     pub fn send(&mut self, id: u64, request: &str) -> oneshot::Receiver<Reply> {
         if let Some(connection) = self.connections.get_mut(&id) {
+            if connection.requests.is_empty() {
+                connection.client.backlog.on_new_request();
+            }
             connection.requests.push_back(format!("{request}\r\n"));
         }
         self.next_reply(id)
