@@ -363,7 +363,7 @@ impl Engine {
             Message::ReplayApplied => self.on_replay_applied(),
             Message::CaughtUp => self.user_source.on_first_read_index(),
             Message::CatalogCaughtUp => self.on_catalog_caught_up(),
-            Message::StartServing => self.startup.start_serving(),
+            Message::StartServing => self.start_serving_on_this_core(),
             Message::Status(status) => self.on_status(status),
             Message::Forward(forwards, overdue) => self.queue_forwards(forwards, overdue),
             Message::ForwardReplies(replies) => self.deliver_forwarded_replies(replies, clients),

@@ -26,6 +26,13 @@ impl Engine {
         must_return
     }
 
+    /// Returns the pops that a crash left unsent, as soon as the node accepts writes.
+    pub(super) fn return_pops_of_previous_process(&mut self) {
+        if self.startup.is_serving && self.catalog.supports(Feature::ConfirmedPops) {
+            self.outbox.pops.return_pops_of_previous_process();
+        }
+    }
+
     /// Submits all pending verdicts, before the node stops. Returns whether the log has them all.
     pub(super) fn flush_pop_settlements(&mut self) -> bool {
         for verdict in [Verdict::Confirm, Verdict::Return] {
@@ -41,9 +48,7 @@ impl Engine {
     pub(super) fn tick_pops(&mut self) {
         self.deferred.are_waiters_backing_off = false;
         self.outbox.pops.settlements.retry_failed();
-        if self.startup.is_serving && self.catalog.supports(Feature::ConfirmedPops) {
-            self.outbox.pops.return_pops_of_previous_process();
-        }
+        self.return_pops_of_previous_process();
         if self
             .pop_settler()
             .is_confirmation_due(|delays| delays.alone_ms)

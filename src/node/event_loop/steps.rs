@@ -55,10 +55,15 @@ impl Engine {
 
     /// Starts serving on all cores, once the node's state is recovered.
     pub(super) fn start_serving(&mut self) {
-        self.startup.start_serving();
+        self.start_serving_on_this_core();
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
             self.outbox.mailbox.mesh.send(core, Message::StartServing);
         }
+    }
+
+    pub(super) fn start_serving_on_this_core(&mut self) {
+        self.startup.start_serving();
+        self.return_pops_of_previous_process();
     }
 
     /// Periodic work, about ten times a second.

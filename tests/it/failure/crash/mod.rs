@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::kit::{
-    Connection, Node, SMALL_LOG_ARGS, SeededRng, Value, long_run_count, ok, seed_from_env,
+    Connection, Node, SMALL_LOG_ARGS, SeededRng, Value, eventually, long_run_count, ok,
+    seed_from_env,
 };
 use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
@@ -28,6 +29,9 @@ const SEED_VARIABLE: &str = "QUORATE_CRASH_SEED";
 
 /// The database of each connection. The last connection has its database to itself, so it may run `FLUSHDB`.
 const CONNECTION_DATABASES: [usize; 5] = [0, 0, 0, 5, 9];
+
+/// Where the entries of the file `pops` begin. Each starts with the id of an unsent pop, or with zeros.
+const POP_JOURNAL_HEADER_BYTES: usize = 128;
 
 // Each of the next six tests covers one durability level (`low`, `medium`, `high`) and one Raft log backend (segment
 // files, or the LSM store fjall).
@@ -221,6 +225,11 @@ fn restart_and_compare_with_models(
     std::thread::sleep(Duration::from_millis(SHORT_TTL_MS_MAX));
     let mut node = Node::start(directory, args);
     let mut connection = node.connect();
+    eventually("the unsent pops are returned", || {
+        let journal = std::fs::read(directory.join("pops")).unwrap_or_default();
+        let entries = journal.get(POP_JOURNAL_HEADER_BYTES..).unwrap_or_default();
+        entries.chunks(16).all(|entry| entry[..8] == [0; 8])
+    });
     for database in BTreeSet::from(CONNECTION_DATABASES) {
         let dataset = check::read_database(&mut connection, database)?;
         let mut in_database: Vec<&mut Writer> = writers
