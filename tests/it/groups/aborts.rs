@@ -207,10 +207,8 @@ fn a_voter_removed_from_a_split_off_group_does_not_rejoin_the_original_group() {
     await_log_message(&cluster, 2, "add it again with RAFT ADDPEER");
     assert_eq!(cluster.raft_field(0, "raft_learners"), "");
     let refusal = format!("-ERR {address} has the data of group 8192");
-    expect_replies(
-        &mut cluster.connect(0),
-        &[(&format!("RAFT ADDPEER {address}"), &refusal)],
-    );
+    // While gossip still spreads an older report that lists the node, the refusal names that membership instead.
+    await_reply(&cluster, 0, &format!("RAFT ADDPEER {address}"), &refusal);
 
     kill_and_wipe(&mut cluster, &[2]);
     cluster.start(2, &old_args);

@@ -36,9 +36,9 @@ fn commands_for_another_group_wait_through_its_outage_and_run_once() {
 }
 
 #[test]
-fn a_pipeline_fails_after_one_timeout_only_for_the_group_that_is_down() {
+fn an_unordered_pipeline_fails_after_one_timeout_only_for_the_group_that_is_down() {
     for fault in [Cluster::pause, Cluster::kill] {
-        let (mut cluster, near, far) = start_groups(1, &[]);
+        let (mut cluster, near, far) = start_groups(1, &["--ordered-pipelines", "no"]);
         fault(&mut cluster, far[0]);
         let [read, write] = ["GET", "INCR"].map(|name| format!("{name} {HIGH_SLOT_TAG}"));
         let local = format!("INCR {LOW_SLOT_TAG}");
@@ -56,5 +56,24 @@ fn a_pipeline_fails_after_one_timeout_only_for_the_group_that_is_down() {
             assert!(replies[..2].iter().all(has_failed), "{replies:?}");
             assert_eq!(replies[2], integer(count));
         }
+    }
+}
+
+#[test]
+fn no_write_of_a_pipeline_runs_after_one_that_a_group_without_quorum_refused() {
+    for fault in [Cluster::pause, Cluster::kill] {
+        let (mut cluster, near, far) = start_groups(1, &[]);
+        fault(&mut cluster, far[0]);
+        let [write, local] = [HIGH_SLOT_TAG, LOW_SLOT_TAG].map(|tag| format!("INCR {tag}"));
+        let pipelines = [(near, repeat(&[&write, &local], 30))];
+        let replies = &run_pipelines(&cluster, &pipelines, ONE_TIMEOUT)[0];
+        let is_refusal = |reply: &Value| reply.is_error("CLUSTERDOWN");
+        let first_refusal = replies.iter().position(is_refusal).expect("a refusal");
+        assert!(
+            replies[first_refusal..].iter().all(is_refusal),
+            "{replies:?}"
+        );
+        let applied = (first_refusal / 2) as i64;
+        assert_eq!(cluster.connect(near).run(&local), integer(applied + 1));
     }
 }

@@ -300,7 +300,11 @@ fn a_lock_outlasts_an_outage_of_its_decider_a_checkpoint_and_a_restart() {
     connection
         .send(b"MSET f 2 a 2\r\nMSET {f}1 3 c 3\r\nINCR f\r\n")
         .unwrap();
-    expect_next(&mut connection, &["-CLUSTERDOWN", "OK", ":2"]);
+    expect_next(&mut connection, &["-CLUSTERDOWN"; 3]);
+    expect_replies(
+        &mut connection,
+        &[("MSET {f}1 3 c 3", "OK"), ("INCR f", ":2")],
+    );
     for mut connection in waiting {
         expect_next(
             &mut connection,

@@ -120,7 +120,10 @@ impl Fixture {
     pub fn verify_group_keys(&self, node: usize, client: &mut Connection) {
         let queries = &self.expected.nodes[node].queries;
         assert!(!queries.is_empty());
+        // A client with this name sees only its node's group.
+        assert_eq!(client.run("CLIENT SETNAME quorate-tool"), crate::kit::ok());
         self.verify_queries(queries, client);
+        client.run("RESET");
     }
 
     fn verify_queries(&self, queries: &[Query], client: &mut Connection) {

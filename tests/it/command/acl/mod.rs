@@ -54,7 +54,7 @@ fn run_script(script: &str, server: &Server) -> String {
                 .or_insert_with(|| server.client());
             client.send(format!("{request}\r\n"));
             let reply = match client.try_reply() {
-                Some(reply) => format_reply(&reply),
+                Some(reply) => without_client_id(format_reply(&reply)),
                 None => "closed".into(),
             };
             // Escape the reply, so that it cannot be mistaken for a script line.
@@ -62,6 +62,14 @@ fn run_script(script: &str, server: &Server) -> String {
         }
     }
     actual
+}
+
+/// Replaces the client id in the reply of `HELLO`. Ids start at a random number.
+fn without_client_id(mut reply: String) -> String {
+    if let Some((start, end)) = reply.find(" id :").zip(reply.find(" mode ")) {
+        reply.replace_range(start..end, " id ID");
+    }
+    reply
 }
 
 /// Resets users, the ACL log and the data.
