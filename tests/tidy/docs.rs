@@ -15,7 +15,11 @@ const OTHER_DOCUMENTS: &[&str] = &[
 ];
 
 /// The most words that a document may have, as `wc -w` counts them.
-const WORDS_MAX: &[(&str, usize)] = &[("README.md", 1000), ("ARCHITECTURE.md", 1799)];
+const WORDS_MAX: &[(&str, usize)] = &[
+    ("README.md", 1000),
+    ("ARCHITECTURE.md", 1799),
+    ("docs/guarantees.md", 800),
+];
 
 /// Extensions of the repository files that documents mention.
 const FILE_EXTENSIONS: &[&str] = &[".rs", ".md", ".toml", ".py"];
