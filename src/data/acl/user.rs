@@ -178,6 +178,12 @@ impl User {
         self.is_on && (self.nopass || is_known)
     }
 
+    /// Whether every login that the user's `earlier` rules have accepted is still valid.
+    pub fn accepts_logins_of(&self, earlier: &User) -> bool {
+        let is_kept = |password| self.passwords.contains(password);
+        self.is_open() || self.is_on && !earlier.nopass && earlier.passwords.iter().all(is_kept)
+    }
+
     /// The root selector first, then those in parentheses.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors

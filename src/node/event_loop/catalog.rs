@@ -305,7 +305,8 @@ impl Engine {
         let current = self.users.get(before.name());
         let current =
             current.filter(|current| current.created_version() == before.created_version())?;
-        if client.session.login.logged_in_under_stale_rules(current) && !current.is_open() {
+        let is_login_stale = client.session.login.logged_in_under_stale_rules(current);
+        if is_login_stale && !current.accepts_logins_of(before) {
             return None;
         }
         let may_subscribe = client.session.role != Role::Subscriber

@@ -142,7 +142,8 @@ pub(super) fn log_in(
     Err(Flow::Continue)
 }
 
-/// Submits a change of the ACL users as a replicated write.
+/// Submits a change of the ACL users as a replicated write. The connection's next request waits for the reply, because it
+/// must be admitted under the new rules.
 fn change_users(
     engine: &mut Engine,
     client: &mut Client,
@@ -153,6 +154,7 @@ fn change_users(
     let arguments = OwnedArgs::with_empty_name(arguments);
     hold_reply_until_settled(engine, client, id, true);
     engine.write_shared_catalog(client, id, command, arguments.args());
+    client.hold_requests_until_idle();
     Flow::Continue
 }
 

@@ -88,6 +88,35 @@ fn a_change_holds_at_once_on_distant_nodes() {
 }
 
 #[test]
+fn a_change_holds_for_the_rest_of_its_pipeline() {
+    let cluster = Cluster::start_three_nodes(&[]);
+    create_user_and_keys(&cluster);
+    let mut client = log_in(&cluster, cluster.follower());
+    let (deny, allow) = ("ACL SETUSER app -set", "ACL SETUSER app +set");
+    let replies = client.pipeline(&[deny, "SET key spoilt", allow, "SET key new GET"]);
+    let replies = replies.unwrap();
+    assert!(replies[1].is_error("NOPERM"), "{replies:?}");
+    assert_eq!(replies[3], bulk("kept"));
+}
+
+#[test]
+fn a_login_outlasts_a_concurrent_change_that_keeps_its_password() {
+    let cluster = Cluster::start_three_nodes(&[]);
+    create_user_and_keys(&cluster);
+    let (mut admin, follower) = (cluster.connect(cluster.leader()), cluster.follower());
+    for rule in ["-set", "+set"].repeat(10) {
+        let mut client = cluster.connect(follower);
+        send(&mut admin, &[&format!("ACL SETUSER app {rule}")]);
+        // Some of these logins fall between the change's timestamp and its commit.
+        for _ in 0..5 {
+            assert_eq!(client.run("AUTH app secret"), ok());
+        }
+        assert_eq!(admin.reply().unwrap(), ok());
+        assert_eq!(client.run("GET key"), bulk("kept"));
+    }
+}
+
+#[test]
 fn a_user_that_deletes_itself_gets_the_reply() {
     let cluster = Cluster::start_three_nodes(&[]);
     assert_eq!(cluster.connect(0).run(USER), ok());
