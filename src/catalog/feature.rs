@@ -206,6 +206,23 @@ impl Feature {
 impl Catalog {
     #[inline]
     pub fn supports(&self, feature: Feature) -> bool {
+        #[cfg(feature = "sim")]
+        if is_withheld_by_bug(feature) {
+            return false;
+        }
         feature.is_in(self.version())
     }
+}
+
+/// Whether a planted bug brings back the fault that `feature` has removed.
+#[cfg(feature = "sim")]
+fn is_withheld_by_bug(feature: Feature) -> bool {
+    use crate::rt::sim::{Bug, has_bug};
+    has_bug(match feature {
+        Feature::UndoneScripts => Bug::KeepStoppedScript,
+        Feature::LoggedMessages => Bug::PublishOutsideLog,
+        Feature::AtomicFlush => Bug::FlushGroupsSeparately,
+        Feature::DeletedKeyLists => Bug::WatchWholeSlot,
+        _ => return false,
+    })
 }

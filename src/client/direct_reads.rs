@@ -107,6 +107,10 @@ impl DirectReads {
 
     /// Records that read `seq` is late. Returns the sequence numbers of the reads that now have to be repeated too.
     pub(super) fn on_late_read(&mut self, seq: u32) -> Vec<u32> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::KeepOvertakingReads) {
+            return Vec::new();
+        }
         let through = |seq| {
             self.callers
                 .partition_point(|one| !is_seq_before(seq, one.seq))

@@ -17,6 +17,8 @@ mod features;
 mod groups;
 #[path = "../history/mod.rs"]
 mod history;
+#[path = "../model/mod.rs"]
+mod model;
 mod node;
 mod one_server;
 mod packages;

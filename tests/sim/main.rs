@@ -52,8 +52,11 @@ mod global_clients;
 #[path = "../history/mod.rs"]
 mod history;
 mod listeners;
+#[path = "../model/mod.rs"]
+mod model;
 mod moving;
 mod nemesis;
+mod one_server;
 mod outages;
 mod ownership;
 mod pipelines;

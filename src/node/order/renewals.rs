@@ -171,6 +171,10 @@ impl Renewals {
     }
 
     fn find_slots(&self) -> Option<Box<SlotFilter>> {
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ReadIgnoresRenewals) {
+            return None;
+        }
         let forwarded = self.reads.forwarded.as_deref();
         let mut filter = forwarded.unwrap_or(&SlotFilter::EMPTY).clone();
         for batch in &self.reads.local {
@@ -184,6 +188,11 @@ impl Renewals {
                     false => may_renew(bytes, header, spans),
                 }
             });
+        }
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::ExpiryOvertakesWrite) {
+            filter = SlotFilter::EMPTY;
+            commands_of_batches(&self.payload)?.for_each(|one| filter.add_commands(one, may_renew));
         }
         (filter != SlotFilter::EMPTY).then(|| Box::new(filter))
     }

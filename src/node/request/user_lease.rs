@@ -116,6 +116,10 @@ pub(super) fn hold_reply_until_settled(
     id: u64,
     is_of_users: bool,
 ) {
+    #[cfg(feature = "sim")]
+    if rt::sim::has_bug(rt::sim::Bug::SkipUserSettlement) {
+        return;
+    }
     if engine.has_other_nodes() {
         let gate = client.reserve_remote_reply();
         let change = PendingUserChange {

@@ -174,6 +174,22 @@ pub enum Bug {
     KeepReadBeforeUncertainWrite,
     /// A read overtakes the queued requests of its own connection.
     ReadOvertakesOwnWrite,
+    /// The direct reads behind a late one are not repeated.
+    KeepOvertakingReads,
+    /// A read that finds a key expired waits for no write in flight.
+    ReadIgnoresRenewals,
+    /// It waits for a write that can renew the key, but not for one that only finds the key alive.
+    ExpiryOvertakesWrite,
+    /// A script that the server stops keeps its writes.
+    KeepStoppedScript,
+    /// A transaction publishes after its writes, outside the log.
+    PublishOutsideLog,
+    /// Each group flushes at its own instant.
+    FlushGroupsSeparately,
+    /// Any deletion in its slot aborts the watch of an absent key.
+    WatchWholeSlot,
+    /// A change of the users is acknowledged before the other nodes have adopted it.
+    SkipUserSettlement,
 }
 
 /// All state of one simulation.
