@@ -17,6 +17,7 @@ use crate::base::limits::{
 };
 use crate::base::payload::Payload;
 use crate::base::slot::Placement;
+use crate::command::cross_group::{DECIDE_ID, PREPARE_ID};
 use crate::command::group_split::CATALOG_REVISION_ID;
 use crate::command::{EXEC_ID, ONCE_ID, Route, by_id, mutation};
 use crate::net::resp::Protocol;
@@ -94,21 +95,21 @@ impl Forwarding {
         found.is_some_and(|(requests, _)| requests.has_write_of(caller))
     }
 
-    /// A part of a client's command is dropped only if it is all that the command writes. The steps of a transaction over
-    /// groups, or of a flush, must go on once they have begun.
+    /// A part of a client's command is dropped if it is all that the command writes, or if its refusal aborts the
+    /// transaction over groups. The steps after the decision must go on.
     fn refuse_abandoned(&self) {
         let is_refused = |ForwardedCommand {
                               caller, command, ..
                           }: &ForwardedCommand| {
-            let is_whole = || {
+            let can_drop = || {
                 let spec = mutation::parse_header(command).and_then(|header| by_id(header.id));
                 spec.is_some_and(|spec| {
-                    matches!(spec.id, EXEC_ID | ONCE_ID)
+                    matches!(spec.id, EXEC_ID | ONCE_ID | PREPARE_ID | DECIDE_ID)
                         || spec.route == Route::Write && !spec.name.starts_with("__")
                 })
             };
             self.is_abandoned(caller)
-                || self.is_abandoned(&self.pending_parts.client_of(caller)) && is_whole()
+                || self.is_abandoned(&self.pending_parts.client_of(caller)) && can_drop()
         };
         let mut forwarder = self.forwarder.borrow_mut();
         forwarder.refuse_queued(is_refused, &AbandonedRequests::refusal());

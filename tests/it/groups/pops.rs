@@ -22,6 +22,23 @@ fn a_write_that_waits_for_another_group_ends_with_its_client() {
 }
 
 #[test]
+fn a_transaction_whose_decider_has_just_failed_ends_with_its_client() {
+    let mut cluster = Cluster::on_loopback(2, &["--no-quorum-timeout", "60000"]);
+    bootstrap_groups(&mut cluster, 2, |_| "one".into());
+    let [near, far] = [0, 8192].map(|slot| group_nodes(&cluster, slot)[0]);
+    let (mut impatient, mut observer) = (cluster.connect(near), cluster.connect(near));
+    assert_eq!(impatient.run("MSET {a}key 0 {b}key 0"), ok());
+    cluster.kill(far);
+    // Nothing has told the node of the failure, so it prepares its own part.
+    impatient.send(b"MSET {a}key 1 {b}key 1\r\n").unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    drop(impatient);
+    expect_replies(&mut observer, &[("GET {b}key", "0")]);
+    cluster.start(far, &[]);
+    expect_replies(&mut observer, &[("MGET {a}key {b}key", "[0 0]")]);
+}
+
+#[test]
 fn pops_for_another_group_are_confirmed_or_undone_and_its_outage_is_reported_as_loading() {
     let mut cluster = Cluster::on_loopback(2, &[]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
