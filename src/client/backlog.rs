@@ -53,14 +53,12 @@ impl Backlog {
 
     /// Records that a write was refused. A redirection does not count, because cluster clients expect no order from it.
     #[cold]
-    pub(super) fn on_write_refused(&mut self, reason: Unavailable) {
+    pub fn on_write_refused(&mut self, reason: Unavailable) {
         let reason = match reason.code() {
             _ if !reason.had_no_effect() => return,
             ErrorCode::Moved => return,
             // The message of this code is about one command.
-            code @ ErrorCode::TryAgain => {
-                code.with("the command has not run: an earlier write of its connection was refused")
-            }
+            ErrorCode::TryAgain => Unavailable::behind_refused_write(),
             _ => reason,
         };
         self.refusal = Some(Box::new((reason, clock::monotonic_ms())));

@@ -7,7 +7,8 @@
 //! Invariants
 //! - A connection's commands on one slot run in the order in which the client sent them. One that cannot is refused.
 //! - With `ordered-pipelines`, that holds across slots too, except for reads that may be stale.
-//! - A write that has waited behind a refused one is refused too (`client/backlog.rs`).
+//! - A write that has waited behind a refused one is refused too: in its connection's backlog (`client/backlog.rs`), a
+//!   later batch (`node/order/queue/dropped.rs`), the forwarder or the coordinator.
 //! - A read never sees a later write of its connection.
 //! - A write is sent again only if it has certainly not run.
 //!

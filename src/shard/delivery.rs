@@ -296,6 +296,11 @@ impl Caller {
         self.client & PROXIED_CLIENT_BIT != 0 && self.client != INTERNAL_CLIENT
     }
 
+    /// Whether the command is a request of one of this node's connections or in-process calls.
+    pub fn is_connection(&self) -> bool {
+        self.client & (WAITER_BIT | POP_TRACKER_CLIENT | PART_CLIENT_BIT | PROXIED_CLIENT_BIT) == 0
+    }
+
     /// The core that owns the client's connection.
     pub fn origin(&self) -> usize {
         (self.core & !TRACKING_BIT) as usize

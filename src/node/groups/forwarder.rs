@@ -29,6 +29,7 @@ use crate::base::limits::{
 };
 use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
+use crate::client::is_seq_before;
 use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY, carries_part};
 use crate::command::{Growth, mutation};
 use crate::net::resp::{Failure, encode_error, into_result};
@@ -64,6 +65,8 @@ pub struct ForwardedCommandReply {
     /// The command, if its group has declined it and then served its slot again. Its connection's core queues it again
     /// unless a later request may have overtaken it; only then does the client get `result`.
     pub returned_command: Option<Box<ForwardedCommand>>,
+    /// The command's slot, if the forwarder has given up on it without running it.
+    pub(super) refused_slot: Option<u16>,
 }
 
 impl ForwardedCommandReply {
@@ -91,6 +94,7 @@ impl ForwardedCommandReply {
             write_position: None,
             fan_out_write_positions: Vec::new(),
             returned_command: None,
+            refused_slot: None,
         }
     }
 
@@ -140,6 +144,8 @@ pub struct Forwarder {
     /// Something has changed, so [`Forwarder::take_calls`] must check the queues again.
     needs_poll: bool,
     replies: Vec<ForwardedCommandReply>,
+    /// How many of the `replies` [`Forwarder::refuse_writes_behind_refusals`] has seen.
+    examined_reply_count: usize,
     timeout: NoQuorumTimeout,
     /// The time of the last [`Forwarder::expire`].
     last_tick_ms: u64,
@@ -300,7 +306,11 @@ impl QueuedCommand {
     }
 
     fn into_error_reply(self, reason: Unavailable) -> ForwardedCommandReply {
-        ForwardedCommandReply::failed(self.forwarded_command.caller, reason)
+        let is_refused = reason.had_no_effect() && reason.code() != ErrorCode::Moved;
+        ForwardedCommandReply {
+            refused_slot: is_refused.then(|| self.slot()),
+            ..ForwardedCommandReply::failed(self.forwarded_command.caller, reason)
+        }
     }
 }
 
@@ -402,6 +412,28 @@ impl Forwarder {
         }
     }
 
+    /// Fails the queued writes that follow a refused one on its connection and slot. With `ordered-pipelines`, those on
+    /// other slots wait in the connection's backlog.
+    fn refuse_writes_behind_refusals(&mut self) {
+        let mut first_seqs = BTreeMap::new();
+        for reply in &self.replies[self.examined_reply_count..] {
+            if let Some(slot) = reply.refused_slot.filter(|_| !reply.caller.is_read) {
+                let key = (connection(&reply.caller), slot);
+                first_seqs.entry(key).or_insert(reply.caller.seq);
+            }
+        }
+        if !first_seqs.is_empty() {
+            let is_behind = |ForwardedCommand {
+                                 caller, placement, ..
+                             }: &ForwardedCommand| {
+                let first = first_seqs.get(&(connection(caller), placement.slot().unwrap_or(0)));
+                !caller.is_read && first.is_some_and(|first| is_seq_before(*first, caller.seq))
+            };
+            self.refuse_queued(is_behind, &Unavailable::behind_refused_write());
+        }
+        self.examined_reply_count = self.replies.len();
+    }
+
     /// Makes the next [`Forwarder::take_calls`] check the queues again, for example after the group map has changed.
     pub fn schedule_poll(&mut self) {
         self.needs_poll |= self.queues.values().any(|queue| !queue.items.is_empty());
@@ -421,6 +453,8 @@ impl Forwarder {
     }
 
     pub fn take_replies(&mut self) -> Vec<ForwardedCommandReply> {
+        self.refuse_writes_behind_refusals();
+        self.examined_reply_count = 0;
         std::mem::take(&mut self.replies)
     }
 
@@ -436,6 +470,7 @@ impl Forwarder {
         if !std::mem::take(&mut self.needs_poll) {
             return (calls, leaderless);
         }
+        self.refuse_writes_behind_refusals();
         self.requeue_if_map_changed(map);
         let mut queues = std::mem::take(&mut self.queues);
         for (id, queue) in &mut queues {

@@ -5,22 +5,23 @@
 //! and answer. A batch is *in doubt* if it was sent and may or may not be in the log. A *round* is one ReadIndex
 //! request for all waiting reads.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::base::clock;
+use crate::base::error::Unavailable;
 use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 use crate::shard::connection_order::LaterWrites;
 
-use super::abandoned::{AbandonedRequests, replace_abandoned};
 use super::entry::{self, BatchId, EntryWriter, RESERVED_HEADER_BYTES};
 use super::read_index::ReadIndex;
 use super::submission::Submission;
 
+mod dropped;
 mod reads;
 
 /// One core's writes from one iteration, and the reads that must be ordered relative to the log. A batch may have only
@@ -46,8 +47,8 @@ pub struct Batch {
     is_barrier: bool,
     /// The number of a batch that this batch's reads were found to wait for.
     blocked_by: Option<u64>,
-    /// The writes to drop if the batch turns out not to be in the log.
-    abandoned: Vec<AbandonedRequests>,
+    /// The writes to drop if the batch turns out not to be in the log, by the index of their callers, with their errors.
+    dropped: BTreeMap<usize, Unavailable>,
     state: BatchState,
 }
 
@@ -125,7 +126,7 @@ impl Batch {
             required_term: submission.required_term,
             is_barrier: submission.is_barrier,
             blocked_by: None,
-            abandoned: Vec::new(),
+            dropped: BTreeMap::new(),
             state,
         }
     }
@@ -223,19 +224,7 @@ impl Batch {
             },
             false => BatchState::Waiting,
         };
-        self.drop_abandoned_writes();
-    }
-
-    fn drop_abandoned_writes(&mut self) {
-        if self.state == BatchState::Waiting && !self.abandoned.is_empty() {
-            let abandoned = std::mem::take(&mut self.abandoned);
-            self.data = BatchData::OwnedBuffer(replace_abandoned(
-                self.commands(),
-                &self.origin,
-                &abandoned,
-            ));
-            self.origin = Arc::new(self.origin.without_plan());
-        }
+        self.replace_dropped_writes();
     }
 
     /// Whether the batch waits to be sent, or has only reads.
@@ -315,21 +304,6 @@ impl BatchQueue {
     pub fn requeue(&mut self, number: u64) {
         if let Some(batch) = self.iter_mut().find(|batch| batch.number == number) {
             batch.requeue();
-        }
-    }
-
-    /// Drops the abandoned writes that are unsent, and those that are found later not to be in the log.
-    pub fn abandon(&mut self, requests: AbandonedRequests) {
-        for batch in &mut self.batches {
-            if batch
-                .origin
-                .callers
-                .iter()
-                .any(|caller| requests.has_write_of(caller))
-            {
-                batch.abandoned.push(requests);
-                batch.drop_abandoned_writes();
-            }
         }
     }
 
@@ -500,9 +474,10 @@ impl BatchQueue {
         call_id: u64,
         mut refused: impl FnMut(Arc<BatchOrigin>),
     ) {
+        let mut origins = Vec::new();
         for batch in &mut self.batches {
             if matches!(batch.state, BatchState::Forwarded { call_id: one, .. } if one == call_id) {
-                refused(batch.origin.clone());
+                origins.push((batch.number, batch.origin.clone()));
                 batch.origin = Arc::new(batch.origin.without_writes());
                 batch.data = BatchData::OwnedBuffer(Vec::new());
                 batch.state = BatchState::ReadOnly {
@@ -513,6 +488,8 @@ impl BatchQueue {
         }
         let is_empty = |batch: &Batch| batch.is_read_only() && batch.origin.callers.is_empty();
         self.batches.retain(|batch| !is_empty(batch));
+        self.drop_writes_behind(origins.iter().map(|(number, origin)| (*number, &**origin)));
+        origins.into_iter().for_each(|(_, origin)| refused(origin));
     }
 
     /// Removes and returns the committed batch `number`. Also removes the read-only batches ahead of it, and passes
@@ -598,7 +575,8 @@ impl BatchQueue {
     }
 
     /// Removes the batches that `must_fail` selects, and passes them to `on_removed` in order. A write that was sent may
-    /// still be applied, so the earlier reads of its connection are removed too: they could see it.
+    /// still be applied, so the earlier reads of its connection are removed too: they could see it. A write that was not
+    /// sent is refused, and so are the later writes of its connection.
     pub fn remove_failed(
         &mut self,
         must_fail: impl Fn(&Batch) -> bool,
@@ -624,6 +602,9 @@ impl BatchQueue {
                 self.batches.push_front(batch);
             }
         }
-        removed.into_iter().rev().for_each(on_removed);
+        removed.reverse();
+        let refused = removed.iter().filter(|batch| batch.is_unsent());
+        self.drop_writes_behind(refused.map(|batch| (batch.number, &*batch.origin)));
+        removed.into_iter().for_each(on_removed);
     }
 }

@@ -120,7 +120,7 @@ impl Engine {
                 return Err(Flow::Retry);
             }
             if !is_operator_command(spec) {
-                return Err(self.refuse(client, self.loading_error(NO_DATA_YET)));
+                return Err(self.refuse_unavailable(client, spec, self.loading_error(NO_DATA_YET)));
             }
         }
         match witness_access(&self.admission, &self.cluster_users, client, spec, args) {
@@ -135,7 +135,7 @@ impl Engine {
             WitnessAccess::Denied(error) => return Err(self.refuse(client, error)),
         }
         if let Some(error) = super::restore::refusal(&self.catalog, client, spec) {
-            return Err(self.refuse(client, error));
+            return Err(self.refuse_unavailable(client, spec, error));
         }
         if let Some(error) = self.argument_limit_error(spec, args) {
             return Err(self.refuse(client, error));
@@ -162,7 +162,7 @@ impl Engine {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
         if let Some(reason) = self.witness_error(client, spec, args) {
-            return Err(self.refuse(client, reason));
+            return Err(self.refuse_unavailable(client, spec, reason));
         }
         if let Some(error) = self.version_error(spec) {
             return Err(self.refuse(client, error));
@@ -171,6 +171,22 @@ impl Engine {
             Some(moved) => self.send_to_leader(client, moved).map(|()| spec),
             None => Ok(spec),
         }
+    }
+
+    /// Like [`Engine::refuse`]. If the request is a write, those that wait behind it are refused too.
+    pub(super) fn refuse_unavailable(
+        &mut self,
+        client: &mut Client,
+        spec: &Spec,
+        error: impl Into<Failure>,
+    ) -> Flow {
+        let error = error.into();
+        if let Failure::Unavailable(reason) = &error
+            && (spec.writes() || spec.name == "exec")
+        {
+            client.backlog.on_write_refused(reason.clone());
+        }
+        self.refuse(client, error)
     }
 
     /// Returns `Ok` if the request is to be forwarded first.

@@ -50,10 +50,13 @@ pub(super) fn check_user_lease(
     match judge_by_user_lease(engine, client, need) {
         LeaseVerdict::Refuse(_) if spec.blocks(args) => Ok(()),
         LeaseVerdict::Refuse(_) if is_exec && client.awaits_watch_versions() => Err(Flow::Retry),
-        verdict @ LeaseVerdict::Refuse(_) if is_exec => {
-            client.session.transaction = None;
-            client.session.unwatch();
-            enforce(engine, client, verdict)
+        LeaseVerdict::Refuse(reason) => {
+            if is_exec {
+                client.session.transaction = None;
+                client.session.unwatch();
+            }
+            client.backlog.mark_overdue();
+            Err(engine.refuse_unavailable(client, spec, engine.refusal_error(reason)))
         }
         verdict => enforce(engine, client, verdict),
     }

@@ -80,6 +80,7 @@ mod queues;
 mod reads;
 mod reboots;
 mod recover;
+pub mod refusals;
 pub mod registers;
 mod rejoin;
 mod replica_settings;

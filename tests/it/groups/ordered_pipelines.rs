@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use super::moves::move_slots;
 use super::scope_transactions::{PATIENT, random_line, three_groups, under_load};
 use super::{await_reply, expect_replies};
+use crate::cluster::refusals::{QUEUEING_NODE, check_write_behind_refusal};
 use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, format_reply};
 
 fn start(nodes: usize) -> (Cluster, [usize; 3]) {
@@ -133,6 +134,15 @@ fn a_full_group_refuses_only_its_own_writes() {
     );
     assert_eq!(replies, [":1", ":1", "-O", ":2", ":0"]);
     expect_replies(&mut connection, &[("MGET b c", "[2 1]")]);
+}
+
+#[test]
+fn no_write_that_is_queued_for_another_group_passes_a_refused_one() {
+    let mut cluster = Cluster::on_loopback(3, QUEUEING_NODE);
+    let [first, _, third] = three_groups(&mut cluster);
+    cluster.kill(third);
+    await_reply(&cluster, first, "GET a", "-CLUSTERDOWN");
+    check_write_behind_refusal(&mut cluster, first, |cluster| cluster.start(third, &[]));
 }
 
 #[test]

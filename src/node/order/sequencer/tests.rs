@@ -549,6 +549,26 @@ fn get_batch(client: u64) -> Submission {
     batch
 }
 
+#[test]
+fn write_in_a_later_batch_is_dropped_with_a_refused_one_of_its_connection() {
+    let mut state = SequencerState::without_pipelining(7);
+    state.set_raft_status(RaftStatus {
+        term: 1,
+        role: RaftRole::Leaderless,
+    });
+    state.submit(set_blpop_get_batch(1), 0);
+    state.submit(set_blpop_get_batch(1), 2000);
+    state.submit(set_blpop_get_batch(2), 2000);
+    state.check_timeouts(BATCH_TIMEOUT_MS + 1);
+    assert_eq!(state.output.queued().len(), 1);
+    let first_ids = state
+        .queue
+        .iter_mut()
+        .map(|batch| mutation::parse_header(batch.commands()).unwrap().id);
+    let expected = [crate::command::ERROR_REPLY_ID, by_name(b"set").unwrap().id];
+    assert_eq!(Vec::from_iter(first_ids), expected);
+}
+
 /// A follower that has queued `batches`, and forwarded their writes.
 fn follower_with_forwarded(batches: impl IntoIterator<Item = Submission>) -> SequencerState {
     let mut state = SequencerState::without_pipelining(7);
