@@ -22,7 +22,7 @@ pub struct DirectReads {
     /// In the order of the requests.
     callers: Vec<Caller>,
     /// One for each caller, in the log's encoding.
-    commands: Vec<u8>,
+    pub(super) commands: Vec<u8>,
     /// The number of callers at which those with a reply are dropped.
     trim_at: usize,
     /// The sequence number of the first late read that has others behind it.
@@ -54,20 +54,13 @@ impl DirectReads {
         self.commands.len()
     }
 
-    /// Keeps the read that `write` encodes. The replies before `oldest_seq` have left.
+    /// Keeps a read, whose command must then be added. The replies before `oldest_seq` have left.
     #[inline]
-    pub fn keep(
-        &mut self,
-        caller: Caller,
-        oldest_seq: u32,
-        repetitions: &RerunQueue,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) {
+    pub(super) fn keep(&mut self, caller: Caller, oldest_seq: u32, repetitions: &RerunQueue) {
         if self.callers.len() >= self.trim_at {
             self.trim(oldest_seq, repetitions);
         }
         self.callers.push(caller);
-        write(&mut self.commands);
     }
 
     /// Amortized O(1) for each read.

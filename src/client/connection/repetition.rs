@@ -1,5 +1,6 @@
 //! The reply slots of direct reads, and of those among them that are repeated (`client/direct_reads.rs`).
 
+use crate::client::script_attempt::RerunQueue;
 use crate::shard::{Caller, CallerPath};
 
 use super::{Client, ReplySlot};
@@ -11,6 +12,20 @@ impl Client {
         self.read_window.start();
         self.direct_reads.in_flight += 1;
         self.reserve_remote_reply()
+    }
+
+    /// Keeps the direct read that `encode` appends, so that it can be repeated. The client asks for that in `repetitions`.
+    #[inline]
+    pub fn keep_direct_read(
+        &mut self,
+        caller: Caller,
+        repetitions: &RerunQueue,
+        encode: impl FnOnce(&Client, &mut Vec<u8>),
+    ) {
+        self.direct_reads.keep(caller, self.oldest_seq, repetitions);
+        let mut commands = std::mem::take(&mut self.direct_reads.commands);
+        encode(self, &mut commands);
+        self.direct_reads.commands = commands;
     }
 
     #[inline]

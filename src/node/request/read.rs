@@ -67,31 +67,23 @@ impl Engine {
             return Flow::Retry;
         }
         let is_kept = follows_read && client.session.reply_mode == ReplyMode::On;
+        let is_local = self.shard.as_ref().is_some_and(|local| {
+            local.id() == shard && local.can_read_any_key() && !local.must_wait_for_fence()
+        });
+        if !is_local {
+            return self.read_remote(client, request, (slot, shard), (path, is_kept));
+        }
         let seq = client.next_reply_seq();
-        let flow = match &self.shard {
-            Some(local)
-                if local.id() == shard
-                    && local.can_read_any_key()
-                    && !local.must_wait_for_fence() =>
-            {
-                self.read_local(client, request, path)
-            }
-            _ => self.read_remote(client, request, (slot, shard), path),
-        };
+        let flow = self.read_local(client, request, path);
         if is_kept && flow == Flow::Continue {
             let caller = Caller {
                 path,
                 ..client.caller(self.core, request.id, seq)
             };
-            let (oldest_seq, header) = (
-                client.in_flight().oldest_seq,
-                (spec.id, slot, client.session.db),
-            );
-            let mut reads = std::mem::take(&mut client.direct_reads);
-            reads.keep(caller, oldest_seq, &self.overtaken_clients, |out| {
+            let header = (spec.id, slot, client.session.db);
+            client.keep_direct_read(caller, &self.overtaken_clients, |client, out| {
                 encode_client_command(client, &self.catalog, out, header, args)
             });
-            client.direct_reads = reads;
         }
         flow
     }
@@ -203,13 +195,13 @@ impl Engine {
     }
 
     /// Queues a read for another core's shard, or for this core's shard while a multi-shard command is unfinished
-    /// there.
+    /// there. If it `is_kept`, it can be repeated.
     fn read_remote(
         &mut self,
         client: &mut Client,
         request: Request<'_>,
         (slot, shard): (u16, usize),
-        path: CallerPath,
+        (path, is_kept): (CallerPath, bool),
     ) -> Flow {
         let Request { id, spec, args } = request;
         let (core, now_ms) = (self.layout.core_of(shard), self.now_ms);
@@ -235,6 +227,11 @@ impl Engine {
         if let Some(local) = local {
             let mut bytes = Vec::new();
             encode_client_command(client, &self.catalog, &mut bytes, command, args);
+            if is_kept {
+                client.keep_direct_read(caller, &self.overtaken_clients, |_, out| {
+                    out.extend_from_slice(&bytes)
+                });
+            }
             local.defer_read_until_fence(caller, bytes, local.read_start(now_ms), now_ms);
             return Flow::Continue;
         }
@@ -242,7 +239,13 @@ impl Engine {
         if let Some(own) = self.shard.as_ref().filter(|_| reads.callers.is_empty()) {
             reads.start = own.read_start(now_ms);
         }
+        let start = reads.commands.len();
         encode_client_command(client, &self.catalog, &mut reads.commands, command, args);
+        if is_kept {
+            client.keep_direct_read(caller, &self.overtaken_clients, |_, out| {
+                out.extend_from_slice(&reads.commands[start..])
+            });
+        }
         reads.callers.push(caller);
         Flow::Continue
     }
