@@ -106,12 +106,8 @@ impl Key {
 }
 
 fn copy_of(entry: EntryRef<'_>) -> Entry {
-    match entry.string().and_then(|string| string.bytes()) {
-        Some(bytes) if entry.heap_bytes() == 0 => {
-            Entry::from_string(entry.key(), bytes, entry.meta())
-        }
-        _ => Entry::new(entry.key(), undo::copy(entry.value()), entry.meta()),
-    }
+    Entry::copy_if_inline(entry)
+        .unwrap_or_else(|| Entry::new(entry.key(), undo::copy(entry.value()), entry.meta()))
 }
 
 // Saving. Each `db` is a database's current number.
@@ -175,9 +171,14 @@ impl UndoLog {
 
     /// Call this before an entry changes in place. Returns whether the changes of its value must be recorded.
     pub(super) fn before_change(&mut self, db: u8, entry: EntryRef<'_>) -> bool {
-        let saved = self.save(db, entry.key(), || match undo::header(entry.value()) {
-            Some(header) => Original::Recorded(Box::new((entry.meta(), header))),
-            None => Original::Entry(copy_of(entry)),
+        let saved = self.save(db, entry.key(), || {
+            if let Some(copy) = Entry::copy_if_inline(entry) {
+                return Original::Entry(copy);
+            }
+            match undo::header(entry.value()) {
+                Some(header) => Original::Recorded(Box::new((entry.meta(), header))),
+                None => Original::Entry(copy_of(entry)),
+            }
         });
         let Some(edit_bytes) = saved.and_then(|saved| saved.edit_bytes) else {
             return false;

@@ -276,9 +276,7 @@ impl<'g> WriteHandle<'g> {
                 undo.before_insert(self.db, key);
                 true
             }
-            Some(entry) if entry.heap_bytes() == 0 && entry.string().is_some() => {
-                !undo.before_change(self.db, entry)
-            }
+            Some(entry) if entry.is_inline() => !undo.before_change(self.db, entry),
             Some(_) => !undo.needs_entry(self.db, key),
         }
     }

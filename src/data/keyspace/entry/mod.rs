@@ -85,6 +85,22 @@ impl Entry {
         Entry::build(key, body.type_tag, body.bytes(), meta)
     }
 
+    /// A copy of an entry, unless its value has an allocation of its own.
+    #[inline]
+    pub fn copy_if_inline(entry: EntryRef<'_>) -> Option<Entry> {
+        let shape = entry.is_inline().then(|| entry.shape())?;
+        // SAFETY: the layout has a non-zero size that covers the bytes, which point to nothing. They cannot overlap a new
+        // allocation.
+        unsafe {
+            let Some(pointer) = NonNull::new(alloc(shape.layout())) else {
+                handle_alloc_error(shape.layout())
+            };
+            let copy = Entry(pointer);
+            copy.write_bytes(0, entry.slice(0, shape.value_offset() + shape.value_len));
+            Some(copy)
+        }
+    }
+
     #[inline]
     fn build(key: &[u8], type_tag: u8, value: &[u8], meta: EntryMeta) -> Entry {
         let shape = EntryShape {

@@ -64,6 +64,12 @@ impl<'e> EntryRef<'e> {
         self.0.expose_provenance().get() as u64
     }
 
+    /// Whether the value is a string or an integer in the entry's own allocation.
+    #[inline]
+    pub fn is_inline(self) -> bool {
+        self.shape().type_tag < HEAP_STRING
+    }
+
     /// Prefetches the first 64 bytes, which hold all of a small entry.
     #[inline]
     pub fn prefetch(self) {
@@ -82,7 +88,7 @@ impl<'e> EntryRef<'e> {
     /// # Safety
     /// The range must be within the entry and stay unchanged during `'e`.
     #[inline]
-    unsafe fn slice(self, offset: usize, len: usize) -> &'e [u8] {
+    pub(super) unsafe fn slice(self, offset: usize, len: usize) -> &'e [u8] {
         // SAFETY: guaranteed by the caller.
         unsafe { slice::from_raw_parts(self.0.add(offset).as_ptr(), len) }
     }
