@@ -11,6 +11,7 @@ use crate::base::legacy::FIXED_REPLY_COMMAND_ID;
 use crate::catalog::{Catalog, version};
 use crate::command::session::WatchedKey;
 use crate::data::acl::User;
+use crate::data::keyspace::PREFETCH_BATCH_LEN;
 use crate::data::value::ByteReader;
 use crate::net::resp::{Args, Error, Reply, Span};
 
@@ -280,9 +281,13 @@ pub(super) fn run_queued_commands(
     mut run: impl RunQueued,
 ) -> Vec<Reply<'static>> {
     let (mut spans, mut counts) = (Vec::new(), None);
-    let replies = args
-        .iter_from(2)
-        .map(|queued| match decode_queued_command(queued, &mut spans) {
+    let replies = args.iter_from(2).enumerate().map(|(index, queued)| {
+        if index.is_multiple_of(PREFETCH_BATCH_LEN) && args.len() > index + 4 {
+            context
+                .dataset
+                .prefetch(args.iter_from(2 + index).filter_map(db_and_first_argument));
+        }
+        match decode_queued_command(queued, &mut spans) {
             Some((spec, db, args)) => {
                 context.user = acl_user(queued, context.latest_catalog());
                 let reply = run(context, spec, db, args);
@@ -306,8 +311,14 @@ pub(super) fn run_queued_commands(
             None => Reply::Error(Error::from_static(
                 "ERR unreadable command in a transaction",
             )),
-        });
+        }
+    });
     replies.collect()
+}
+
+fn db_and_first_argument(command: &[u8]) -> Option<(u8, &[u8])> {
+    let db = mutation::parse_header(command)?.db;
+    Some((db, mutation::first_argument(command).unwrap_or_default()))
 }
 
 /// The user whose ACL applies to a command's nested calls, from the catalog at its log position.

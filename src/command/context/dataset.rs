@@ -144,6 +144,11 @@ impl<'c> Dataset<'c> {
         self.keyspace_of(key).db(db)
     }
 
+    /// Prefetches the first few of `keys`, which are pairs of database number and key.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (u8, &'k [u8])>) {
+        Keyspace::prefetch_from(keys.map(|(db, key)| (self.keyspace_of(key), db, key)));
+    }
+
     /// The page of `count` keys in `db` that starts at a scan position.
     pub fn scan_page(&self, db: usize, position: u64, count: usize) -> ScanPage<'_> {
         assert!(self.is_complete(), "a page covers all shards");

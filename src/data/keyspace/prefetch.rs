@@ -32,9 +32,15 @@ impl Keyspace {
     /// Prefetches the first [`PREFETCH_BATCH_LEN`] of `keys`, which are pairs of database number and key.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (u8, &'k [u8])>) {
+        Keyspace::prefetch_from(keys.map(|(db, key)| (self, db, key)));
+    }
+
+    /// Like [`Keyspace::prefetch`], for keys of several keyspaces.
+    #[inline]
+    pub fn prefetch_from<'s, 'k>(keys: impl Iterator<Item = (&'s Keyspace, u8, &'k [u8])>) {
         let mut pending = [None; PREFETCH_BATCH_LEN];
-        for (slot, (db, key)) in pending.iter_mut().zip(keys) {
-            let database = self.databases.get(usize::from(db));
+        for (slot, (keyspace, db, key)) in pending.iter_mut().zip(keys) {
+            let database = keyspace.databases.get(usize::from(db));
             *slot = database.map(|database| (database, database.prefetch_bucket(key)));
         }
         for (database, hash) in pending.into_iter().flatten() {
