@@ -144,7 +144,7 @@ impl Cutover {
             .text("quorate_version")
             .is_empty()
         {
-            return Err("the source is a quorate node, whose pause does not hold for its whole cluster: stop its \
+            return Err("the source is a quorate node, which reports no replication offset to wait for: stop its \
                         clients, run quorate compare, then REPLICAOF NO ONE at the target"
                 .into());
         }
