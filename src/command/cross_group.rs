@@ -5,7 +5,7 @@
 //!
 //! | step | group | effect |
 //! |---|---|---|
-//! | `__prepare head part..` | each *participant*, in ascending order | locks the part's slots, and stores it |
+//! | `__prepare head part..` | each *participant* | locks the part's slots, and stores it |
 //! | `__decide head part..` | the last one, the *decider* | runs its part, and records the commit |
 //! | `__finish id is-commit [causes]` | each participant | runs or drops its part, and unlocks |
 //! | `__resolve attempt..` | the decider | records an abort for each attempt that it has not decided |
@@ -13,6 +13,7 @@
 //! | `__collect is-first part..` | all, if nothing is written | a read: runs the part, and hashes its keys' versions |
 //!
 //! A part has the arguments of `__exec`. If a watched key has changed, the step replies with null and does nothing.
+//! Prepares go in ascending order of the groups, or all at once if they are *eager*: those do not wait for locks.
 //! For `head`, see [`StepHead`], and for `causes`, `catalog/causes.rs`.
 //!
 //! Invariants
@@ -30,6 +31,7 @@ use crate::net::resp::Args;
 use super::fan_out::{FLUSH_ID, flushed_slots, is_part};
 use super::move_step::MoveStep;
 use super::moves::MOVE_STEP_ID;
+use super::mutation;
 use super::spec::{Flags, KeyScope, Keys, Route, Spec};
 use super::transaction::{EXEC_ID, EXEC_SPEC, for_each_db_key_without_catalog};
 
@@ -103,7 +105,17 @@ pub struct StepHead<'a> {
     pub attempt: Attempt,
     /// The coordinator's hash of the users and libraries that the part's scripts need. 8 bytes, little-endian.
     pub script_fingerprint: Option<u64>,
+    /// A `__prepare` has none. It has [`EAGER_MARK`] here if it is eager.
     pub causes: &'a [u8],
+}
+
+pub const EAGER_MARK: &[u8] = b"e";
+
+/// Whether an encoded command is a `__prepare` whose coordinator gets [`LOCKED_REPLY`] instead of a retry.
+pub fn is_eager_prepare(command: &[u8]) -> bool {
+    let head = || mutation::first_argument(command).and_then(StepHead::decode);
+    mutation::parse_header(command).is_some_and(|header| header.id == PREPARE_ID)
+        && head().is_some_and(|head| head.causes == EAGER_MARK)
 }
 
 impl<'a> StepHead<'a> {
@@ -152,6 +164,14 @@ pub fn carries_part(id: u16) -> bool {
 
 /// The slots of a command's keys, or those that its part flushes, in ascending order.
 pub fn key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
+    let mut slots = unsorted_key_slots(spec, args);
+    slots.sort_unstable();
+    slots.dedup();
+    slots
+}
+
+/// Like [`key_slots`], in any order and with repetitions.
+pub fn unsorted_key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
     let part = match spec.id {
         EXEC_ID => Some(args),
         id => carries_part(id).then(|| args.skip(1)),
@@ -161,8 +181,6 @@ pub fn key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
     }
     let mut slots = Vec::new();
     for_each_db_key_without_catalog(spec, 0, args, &mut |_, key| slots.push(slot_of(key)));
-    slots.sort_unstable();
-    slots.dedup();
     slots
 }
 

@@ -14,7 +14,7 @@ use super::context::Context;
 use super::context::Renames;
 use super::cross_group::{
     COLLECT_ID, CUT_STATE_ID, DECIDE_ID, FINISH_ID, FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY,
-    MISROUTED_REPLY, PREPARE_ID, RESOLVE_ID, StepHead, YIELD_ID, causes_of, key_slots,
+    MISROUTED_REPLY, PREPARE_ID, RESOLVE_ID, StepHead, YIELD_ID, causes_of, unsorted_key_slots,
 };
 use super::cross_group_scripts::PartScripts;
 use super::fan_out::{can_flush, flushed_slots, requested_slots};
@@ -91,7 +91,7 @@ fn check_scripts<'c>(
 fn prepare(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let head = StepHead::decode(args.get(1)).ok_or(Error::SYNTAX)?;
     let (attempt, part, catalog) = (&head.attempt, args.skip(1), context.catalog);
-    let slots = SlotSet::from_slots(key_slots(&EXEC_SPEC, part));
+    let slots = SlotSet::from_slots(unsorted_key_slots(&EXEC_SPEC, part));
     // The shard has checked the slots as of the entry's start, but a lock outlasts a pause in the same entry.
     if !catalog
         .served_slots()

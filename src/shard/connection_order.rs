@@ -66,6 +66,9 @@ pub struct ConnectionOrder {
     ordered_target: Option<Placement>,
     /// The next request has waited for one on another slot, so more are likely to follow it.
     has_waiting_request: bool,
+    /// The target of the last chained request in flight, and how often it differed from that of the one before.
+    last_chained_target: Option<Placement>,
+    chained_target_changes: u8,
     /// The number of the last batch with a request of this connection, or 0.
     last_batch: u64,
     /// The sequence number of that request.
@@ -92,20 +95,35 @@ impl ConnectionOrder {
         in_flight: InFlight,
     ) -> RequestOrder {
         let is_chained = (self.is_chaining(in_flight) || self.has_waiting_request) && can_chain;
+        let own_target = target;
         let target = if is_chained {
             Placement::SeveralSlots
         } else {
-            target
+            own_target
         };
         if *self.ordered_target.get_or_insert(target) != target {
             self.has_waiting_request = true;
             return RequestOrder::Wait;
         }
         self.has_waiting_request &= is_chained;
-        if is_chained {
-            RequestOrder::Chained
-        } else {
-            RequestOrder::Direct
+        if !is_chained {
+            return RequestOrder::Direct;
+        }
+        let last = self.last_chained_target.replace(own_target);
+        let has_changed = last.is_some_and(|last| last != own_target);
+        self.chained_target_changes = self
+            .chained_target_changes
+            .saturating_add(has_changed.into());
+        RequestOrder::Chained
+    }
+
+    /// Precedes [`ConnectionOrder::order_request`]. If the connection's last pipeline was over several slots, the next
+    /// probably is too. Its first request is then chained if it `takes_a_round_trip`, instead of taking one of its own.
+    pub fn predict_pipeline(&mut self, takes_a_round_trip: bool, in_flight: InFlight) {
+        if in_flight.ordered == 0 {
+            let was_scattered = std::mem::take(&mut self.chained_target_changes) > 1;
+            self.has_waiting_request |= was_scattered && takes_a_round_trip;
+            self.last_chained_target = None;
         }
     }
 

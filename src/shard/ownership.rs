@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use crate::base::config::Durability;
 use crate::base::slot::{Placement, slot_of};
-use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY, key_slots, waits_for_lock};
+use crate::command::cross_group::{
+    LOCKED_REPLY, MISROUTED_REPLY, unsorted_key_slots, waits_for_lock,
+};
 use crate::command::wait_parts::can_run_as_parts;
 use crate::command::{Spec, mutation, placement, placement_error, placement_in_scope};
 use crate::net::resp::{Span, encode_error};
@@ -142,7 +144,7 @@ impl Shard {
                 locked.is_some_and(|locked| waits_for_lock(command.spec, slot, locked)),
             ),
             Placement::SeveralSlots => {
-                let slots = key_slots(
+                let slots = unsorted_key_slots(
                     command.spec,
                     mutation::parse_args(command.bytes, command.header, &mut self.spans)?,
                 );

@@ -219,7 +219,10 @@ pub const GROUP_RANGES_MAX: usize = 20;
 /// decision. With an election before it, it stays below the default `no-quorum-timeout`.
 pub const LOCK_TIMEOUT_MS: u64 = 1000;
 
-/// How long after that timeout a leader logs that the deciding group is silent.
+/// How long a node prepares participants one at a time, after it has prepared them at once and met a lock.
+pub const CONTENTION_MS: u64 = 200;
+
+/// How long after [`LOCK_TIMEOUT_MS`] a leader logs that the deciding group is silent.
 pub const LOCK_WARNING_MS: u64 = 3000;
 
 /// How long a split or a move waits for the locks on its slots. New transactions on them wait meanwhile.
@@ -284,6 +287,16 @@ pub const RESOLVED_REPLY_RETENTION_MS: u64 = 10_000;
 /// stored parts exceed this, since checkpoints and digests copy them. Logged commands depend on the value.
 pub const LOCKED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Bounds on the pipelined commands that run as one transaction. More keys would lock too many slots at once.
-pub const MERGED_ARGUMENTS_MAX: usize = 512;
-pub const MERGED_BYTES_MAX: usize = 256 * 1024;
+/// Bounds on the pipelined commands that run as one transaction. At these, its commits cost less than its commands, and
+/// more keys would lock too many slots at once.
+pub const MERGED_ARGUMENTS_MAX: usize = 4096;
+pub const MERGED_BYTES_MAX: usize = 1024 * 1024;
+
+/// The bound on pipelined reads that run as one. A change of any of their keys repeats them all.
+pub const MERGED_READ_ARGUMENTS_MAX: usize = 512;
+
+/// A larger command does not share a transaction with other connections, so that the command logs can name its client.
+pub const SHARED_COMMAND_BYTES_MAX: usize = 64 * 1024;
+
+/// How long pipelines wait for the previous shared transaction. After that, each takes a transaction of its own.
+pub const SHARED_TRANSACTION_WAIT_MS: u64 = 250;

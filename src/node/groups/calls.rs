@@ -56,7 +56,7 @@ pub struct Forwarding {
     pub(super) node: Rc<LocalNode>,
     gossip: Rc<Gossip>,
     forwarder: RefCell<Forwarder>,
-    pending_parts: PendingParts,
+    pub(super) pending_parts: PendingParts,
     /// Each with the time by which those requests have timed out, on the monotonic clock.
     abandoned: RefCell<BTreeMap<ConnectionId, (AbandonedRequests, u64)>>,
 }
@@ -89,10 +89,13 @@ impl Forwarding {
         self.forwarder.borrow_mut().schedule_poll();
     }
 
+    /// Whether the command of `caller` has a write that a client has abandoned.
     pub(super) fn is_abandoned(&self, caller: &Caller) -> bool {
         let abandoned = self.abandoned.borrow();
-        let found = abandoned.get(&connection(caller));
-        found.is_some_and(|(requests, _)| requests.has_write_of(caller))
+        self.pending_parts.is_any_client(caller, |client| {
+            let found = abandoned.get(&connection(client));
+            found.is_some_and(|(requests, _)| requests.has_write_of(client))
+        })
     }
 
     /// A part of a client's command is dropped if it is all that the command writes, or if its refusal aborts the

@@ -30,7 +30,7 @@ use crate::base::limits::{
 use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
 use crate::client::is_seq_before;
-use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY, carries_part};
+use crate::command::cross_group::{FINISH_ID, LOCKED_REPLY, carries_part, is_eager_prepare};
 use crate::command::{Growth, mutation};
 use crate::net::resp::{Failure, encode_error, into_result};
 use crate::node::cluster::group_map::GroupMap;
@@ -692,7 +692,11 @@ impl Forwarder {
             match result {
                 ItemResult::Replied {
                     replies: [reply], ..
-                } if reply == LOCKED_REPLY => locked.push(item),
+                } if reply == LOCKED_REPLY
+                    && !is_eager_prepare(&item.forwarded_command.command) =>
+                {
+                    locked.push(item)
+                }
                 ItemResult::Replied {
                     index,
                     replies: [reply],

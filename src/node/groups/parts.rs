@@ -14,12 +14,40 @@ use super::ForwardedCommandReply;
 pub(super) struct PendingParts {
     /// Each with the client of the whole command.
     senders: RefCell<BTreeMap<u64, (oneshot::Sender<ForwardedCommandReply>, Caller)>>,
+    /// The clients of each command that several share, by the id that stands for them.
+    shared: RefCell<BTreeMap<u64, Vec<Caller>>>,
     count: Cell<u64>,
 }
 
 impl PendingParts {
+    fn next_id(&self) -> u64 {
+        PART_CLIENT_BIT | self.count.replace(self.count.get() + 1)
+    }
+
+    /// The caller for a command of all `clients`, until [`PendingParts::forget_clients`].
+    pub fn register_clients(&self, clients: Vec<Caller>) -> Caller {
+        let mut caller = clients[0];
+        if clients.len() > 1 {
+            caller.client = self.next_id();
+            self.shared.borrow_mut().insert(caller.client, clients);
+        }
+        caller
+    }
+
+    pub fn forget_clients(&self, caller: &Caller) {
+        self.shared.borrow_mut().remove(&caller.client);
+    }
+
+    /// Whether `matches` holds for `caller`, or for any of the clients that it stands for.
+    pub fn is_any_client(&self, caller: &Caller, matches: impl Fn(&Caller) -> bool) -> bool {
+        match self.shared.borrow().get(&caller.client) {
+            Some(clients) => clients.iter().any(matches),
+            None => matches(caller),
+        }
+    }
+
     pub fn register(&self, whole: Caller) -> (u64, oneshot::Receiver<ForwardedCommandReply>) {
-        let client = PART_CLIENT_BIT | self.count.replace(self.count.get() + 1);
+        let client = self.next_id();
         let (sender, reply) = oneshot::channel();
         self.senders.borrow_mut().insert(client, (sender, whole));
         (client, reply)

@@ -35,6 +35,10 @@ impl Engine {
         let mut target = placement_in_scope(spec, args, has_cluster_scope(self, client));
         if self.orders_writes(client) {
             let may_be_stale = self.consistency_of(client) != Consistency::Linearizable;
+            let takes_a_round_trip =
+                spec.writes() || !may_be_stale && !self.runs_in_local_group(target);
+            let in_flight = client.in_flight();
+            client.order.predict_pipeline(takes_a_round_trip, in_flight);
             match order_in_pipeline(client, (spec, args), target, may_be_stale) {
                 RequestOrder::Direct => {}
                 RequestOrder::Chained => target = Placement::SeveralSlots,

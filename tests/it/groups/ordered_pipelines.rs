@@ -168,3 +168,68 @@ fn no_write_passes_a_refused_one() {
         expect_replies(&mut connection, &[("RPUSH b 1", ":1"), ("LPOP b", "1")]);
     }
 }
+
+/// Increments a key of `client` at each of `tags`.
+fn increments(client: usize, tags: &str) -> Vec<String> {
+    let increment = |tag| format!("INCR {{{tag}}}{client}");
+    tags.chars().map(increment).collect()
+}
+
+#[test]
+fn each_connection_of_a_shared_transaction_gets_its_own_replies() {
+    let (cluster, [first, ..]) = start(3);
+    std::thread::scope(|scope| {
+        for client in 0..12 {
+            let mut connection = cluster.connect(first);
+            scope.spawn(move || {
+                connection.run(&format!("HELLO {}", 2 + client % 2));
+                connection.run(&format!("SELECT {}", client % 3));
+                let step = client + 1;
+                let mut lines = Vec::from_iter(
+                    ["a", "b", "c", "a"].map(|tag| format!("INCRBY {{{tag}}}{client} {step}")),
+                );
+                lines.push(format!("HINCRBY {{b}}{client} field 1"));
+                for round in 1..=40 {
+                    let replies = connection.pipeline(&lines).unwrap();
+                    let counts = Vec::from_iter(replies[..4].iter().map(|reply| reply.int()));
+                    let expected = [2 * round - 1, round, round, 2 * round];
+                    assert_eq!(counts, expected.map(|count| count * step));
+                    assert!(replies[4].is_error("WRONGTYPE"), "{replies:?}");
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn a_shared_transaction_waits_only_for_its_own_groups_and_drops_only_abandoned_writes() {
+    let mut cluster = Cluster::on_loopback(3, &["--no-quorum-timeout", "60000"]);
+    let [first, _, third] = three_groups(&mut cluster);
+    let pipelines =
+        [(0, "abcab"), (1, "abcab"), (2, "fgfgf")].map(|(client, tags)| increments(client, tags));
+    // After one scattered pipeline, all commands of the next go to the coordinator.
+    let [mut patient, mut impatient, mut unaffected] = pipelines.each_ref().map(|lines| {
+        let mut connection = cluster.connect(first);
+        connection.pipeline(lines).unwrap();
+        connection
+    });
+    cluster.kill(third);
+    cluster.pause(first);
+    for (connection, lines) in [&mut patient, &mut impatient, &mut unaffected]
+        .into_iter()
+        .zip(&pipelines)
+    {
+        let request = lines.join("\r\n") + "\r\n";
+        connection.send(request.as_bytes()).unwrap();
+    }
+    cluster.resume(first);
+    let counts = |connection: &mut Connection| [(); 5].map(|()| connection.reply().unwrap().int());
+    assert_eq!(counts(&mut unaffected), [4, 3, 5, 4, 6]);
+
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    drop(impatient);
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    cluster.start(third, &[]);
+    assert_eq!(counts(&mut patient), [3, 3, 2, 4, 4]);
+    expect_replies(&mut patient, &[("MGET {a}1 {b}1 {c}1", "[2 2 1]")]);
+}

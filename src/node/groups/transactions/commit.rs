@@ -2,12 +2,13 @@
 //! passes the reply to [`Commit::step`].
 //!
 //! Invariants
-//! - Participants are prepared one at a time, in the order of their groups, which excludes deadlock.
+//! - Participants are prepared one at a time, in the order of their groups, which excludes deadlock. An *eager* attempt
+//!   has sent all prepares before its first step, so it waits for no participant's lock, and aborts instead.
 //! - The decider is asked only once every participant is prepared.
 //! - Once the decider may have committed, no participant is told to abort.
 //! - An attempt that aborts unlocks every participant that may be prepared.
 
-use crate::command::cross_group::MISROUTED_REPLY;
+use crate::command::cross_group::{LOCKED_REPLY, MISROUTED_REPLY};
 use crate::net::resp::{Token, is_null_reply, parse_int};
 use crate::node::groups::ForwardedCommandReply;
 
@@ -20,6 +21,8 @@ pub(super) enum StepResult {
     Number(u64),
     /// The group does not serve all of the part's slots.
     Misrouted,
+    /// An eager prepare has found a lock, or a request that waits for one.
+    Locked,
     /// The step was refused, has failed, or has found that a condition does not hold.
     Rejected,
     Unknown {
@@ -40,6 +43,9 @@ impl StepResult {
         };
         if bytes == MISROUTED_REPLY {
             return StepResult::Misrouted;
+        }
+        if bytes == LOCKED_REPLY {
+            return StepResult::Locked;
         }
         if bytes.starts_with(b"-") || is_null_reply(bytes) {
             return StepResult::Rejected;
@@ -72,6 +78,8 @@ pub(super) enum Action {
 pub(super) enum AbortCause {
     /// The next attempt may succeed.
     Transient,
+    /// The next attempt must wait for its locks.
+    Contended,
     /// The decider had already aborted the attempt, or accepts only attempts of this epoch.
     TooLate { epoch: u64 },
     /// The client gets the last reply.
@@ -82,12 +90,13 @@ pub(super) enum AbortCause {
 
 pub(super) struct Commit {
     participant_count: usize,
+    is_eager: bool,
     last_action: Action,
 }
 
 impl Commit {
     /// Returns the attempt with its first action. `participant_count` excludes the decider.
-    pub fn start(participant_count: usize) -> (Commit, Action) {
+    pub fn start(participant_count: usize, is_eager: bool) -> (Commit, Action) {
         assert!(
             participant_count > 0,
             "a transaction in one group needs no coordinator"
@@ -96,6 +105,7 @@ impl Commit {
         (
             Commit {
                 participant_count,
+                is_eager,
                 last_action,
             },
             last_action,
@@ -105,16 +115,17 @@ impl Commit {
     /// # Panics
     /// The attempt has ended, so that a late or repeated reply could contradict its outcome.
     pub fn step(&mut self, result: StepResult) -> Action {
+        let (all, is_eager) = (self.participant_count, self.is_eager);
         let abort = |prepared_count, cause| Action::Abort {
-            prepared_count,
+            prepared_count: if is_eager { all } else { prepared_count },
             cause,
         };
-        let all = self.participant_count;
         self.last_action = match self.last_action {
             Action::Prepare(index) => match result {
                 StepResult::Replies | StepResult::Number(_) if index + 1 == all => Action::Decide,
                 StepResult::Replies | StepResult::Number(_) => Action::Prepare(index + 1),
                 StepResult::Misrouted => abort(index, AbortCause::Transient),
+                StepResult::Locked => abort(index, AbortCause::Contended),
                 StepResult::Rejected => abort(index, AbortCause::Rejected),
                 StepResult::Unknown {
                     has_timed_out: false,
@@ -126,7 +137,7 @@ impl Commit {
             Action::Decide => match result {
                 StepResult::Replies => Action::Finish,
                 StepResult::Number(epoch) => abort(all, AbortCause::TooLate { epoch }),
-                StepResult::Misrouted => abort(all, AbortCause::Transient),
+                StepResult::Misrouted | StepResult::Locked => abort(all, AbortCause::Transient),
                 StepResult::Rejected => abort(all, AbortCause::Rejected),
                 StepResult::Unknown { .. } => Action::LeaveToResolvers,
             },
@@ -141,9 +152,10 @@ mod tests {
     use super::*;
     use crate::base::error::Unavailable;
     use crate::node::order::submission::internal_caller;
-    use StepResult::{Misrouted, Number, Rejected, Replies, Unknown};
+    use StepResult::{Locked, Misrouted, Number, Rejected, Replies, Unknown};
 
-    const RESULTS: [StepResult; 6] = [
+    const RESULTS: [StepResult; 7] = [
+        Locked,
         Replies,
         Number(3),
         Misrouted,
@@ -157,16 +169,22 @@ mod tests {
     ];
 
     /// Runs an attempt whose steps get `results` in order, and checks the invariants. Returns the last action.
-    fn run(participant_count: usize, mut results: impl Iterator<Item = StepResult>) -> Action {
-        let (mut commit, mut action) = Commit::start(participant_count);
-        let (mut prepared_count, mut maybe_prepared_count, mut decision) = (0, 0, None);
+    fn run(
+        participant_count: usize,
+        is_eager: bool,
+        mut results: impl Iterator<Item = StepResult>,
+    ) -> Action {
+        let (mut commit, mut action) = Commit::start(participant_count, is_eager);
+        let (mut prepared_count, mut decision) = (0, None);
+        let mut maybe_prepared_count = if is_eager { participant_count } else { 0 };
         loop {
             let result = results.next().unwrap_or(Replies);
             match action {
                 Action::Prepare(index) => {
                     assert_eq!((index, decision), (prepared_count, None));
                     prepared_count += usize::from(matches!(result, Replies | Number(_)));
-                    maybe_prepared_count += usize::from(!matches!(result, Misrouted | Rejected));
+                    maybe_prepared_count +=
+                        usize::from(!is_eager && !matches!(result, Misrouted | Locked | Rejected));
                 }
                 Action::Decide => {
                     assert_eq!((prepared_count, decision), (participant_count, None));
@@ -191,7 +209,8 @@ mod tests {
         for participant_count in 1..=3 {
             for sequence in 0..RESULTS.len().pow(4) {
                 let result = |step| RESULTS[sequence / RESULTS.len().pow(step) % RESULTS.len()];
-                run(participant_count, (0..4).map(result));
+                run(participant_count, false, (0..4).map(result));
+                run(participant_count, true, (0..4).map(result));
             }
         }
     }
@@ -200,7 +219,7 @@ mod tests {
     fn decision_that_comes_after_a_resolvers_abort_names_the_deciders_epoch() {
         let cause = AbortCause::TooLate { epoch: 7 };
         assert_eq!(
-            run(2, [Number(1), Number(1), Number(7)].into_iter()),
+            run(2, false, [Number(1), Number(1), Number(7)].into_iter()),
             Action::Abort {
                 prepared_count: 2,
                 cause
@@ -211,7 +230,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "after Finish")]
     fn repeated_reply_cannot_abort_a_committed_attempt() {
-        let (mut commit, _) = Commit::start(1);
+        let (mut commit, _) = Commit::start(1, false);
         for result in [Number(1), Replies, Rejected] {
             commit.step(result);
         }
@@ -227,6 +246,7 @@ mod tests {
         };
         let results = ["*0\r\n", ":3\r\n", "M", "*-1\r\n", "-UNCERTAIN a\r\n"].map(of);
         assert_eq!(results, [Replies, Number(3), Misrouted, Rejected, Rejected]);
+        assert_eq!(of("L"), Locked);
         let failed =
             |reason| StepResult::of(&ForwardedCommandReply::failed(internal_caller(0), reason));
         assert_eq!(failed(Unavailable::NoLeader), Rejected);

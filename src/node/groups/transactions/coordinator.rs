@@ -4,21 +4,23 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
 use futures::future::join_all;
 
 use crate::base::clock;
 use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
 use crate::base::limits::{
-    FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS, LOCK_TIMEOUT_MS,
-    LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX, RECOVERY_EPOCH_STEP,
+    CONTENTION_MS, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
+    LOCK_TIMEOUT_MS, LOCKED_BYTES_MAX, OPTIMISTIC_READS_MAX, RECOVERY_EPOCH_STEP,
 };
 use crate::base::retry::{Backoff, Deadline};
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Attempt, Feature, GroupPosition};
 use crate::command::cross_group::{
-    COLLECT_ID, DECIDE_ID, Division, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part, StepHead,
-    key_slots,
+    COLLECT_ID, DECIDE_ID, Division, EAGER_MARK, FINISH_ID, LIST_LOCKS_ID, PREPARE_ID, Part,
+    StepHead, key_slots,
 };
 use crate::command::fan_out::is_flush;
 use crate::command::{EXEC_ID, by_id, decode_queued_command, mutation};
@@ -54,6 +56,9 @@ struct Coordinator<'g> {
     deadline: Deadline,
     lock_timeout_ms: u64,
     optimistic_read_count: usize,
+    /// An eager attempt has met a lock.
+    is_contended: bool,
+    undecided: Option<oneshot::Sender<()>>,
 }
 
 fn is_encoded_flush(request: &[u8]) -> bool {
@@ -70,10 +75,17 @@ impl Transactions {
             && !map.routed_slots(map.owner_of(0)).is_all()
     }
 
+    /// A group whose split may still be aborted is not up: as a decider, it would leave locks that nobody can resolve.
+    pub(super) fn is_up(&self, group: u16) -> bool {
+        self.node.leader_of(group).is_some() && self.node.map().epoch(group).is_some()
+    }
+
+    /// Drops `undecided` as soon as the request has committed or failed.
     pub(super) async fn coordinate(
         self: &Rc<Self>,
         request: &ForwardedCommand,
         is_overdue: bool,
+        undecided: Option<oneshot::Sender<()>>,
     ) -> ForwardedCommandReply {
         let transfer_ms = request.command.len() as u64 / FORWARD_BYTES_PER_MS;
         let coordinator = Coordinator {
@@ -86,6 +98,8 @@ impl Transactions {
             ),
             lock_timeout_ms: LOCK_TIMEOUT_MS + transfer_ms,
             optimistic_read_count: 0,
+            is_contended: false,
+            undecided,
         };
         ForwardedCommandReply {
             caller: request.caller,
@@ -139,7 +153,7 @@ fn take_int(replies: &mut &[u8]) -> Option<i64> {
 fn check(reply: ForwardedCommandReply) -> Result<ForwardedCommandReply, Interruption> {
     match StepResult::of(&reply) {
         StepResult::Replies | StepResult::Number(_) => Ok(reply),
-        StepResult::Misrouted => Err(Interruption::Retry),
+        StepResult::Misrouted | StepResult::Locked => Err(Interruption::Retry),
         StepResult::Rejected | StepResult::Unknown { .. } => Err(Interruption::Reply(reply)),
     }
 }
@@ -290,18 +304,12 @@ impl Coordinator<'_> {
         Ok(replies.and_then(|replies| division.combine(replies.into_iter())))
     }
 
-    /// A group whose split may still be aborted is not up: as a decider, it would leave locks that nobody can resolve.
-    fn is_up(&self, group: u16) -> bool {
-        self.transactions.node.leader_of(group).is_some()
-            && self.transactions.node.map().epoch(group).is_some()
-    }
-
     /// Waits for the owner of `slot`, which is `group` unless the map is outdated.
     async fn await_group(&self, group: u16, slot: u16) -> Result<(), Interruption> {
         let mut probe = Vec::new();
         mutation::write_slices(&mut probe, LIST_LOCKS_ID, mutation::NO_SINGLE_SLOT, 0, &[]);
         check(self.send(slot, probe, None).await)?;
-        if !self.is_up(group) {
+        if !self.transactions.is_up(group) {
             self.transactions.gossip.poll_group(group, true).await;
         }
         Ok(())
@@ -325,7 +333,7 @@ impl Coordinator<'_> {
         if let Some((group, part)) = division
             .parts
             .iter()
-            .find(|(group, _)| !self.is_up(**group))
+            .find(|(group, _)| !state.is_up(**group))
         {
             drop(turn);
             self.await_group(*group, part.slots[0]).await?;
@@ -354,7 +362,7 @@ impl Coordinator<'_> {
         };
         let finished = join_all(parts.iter().map(finish));
         // The next transaction's steps queue behind these.
-        drop(turn);
+        drop((turn, self.undecided.take()));
         let mut replies = finished.await;
         replies.push(decided);
         let reply = self.combine(division, &attempt, replies).await;
@@ -373,29 +381,45 @@ impl Coordinator<'_> {
         parts: &[&Part],
         decider_part: &Part,
     ) -> Result<(ForwardedCommandReply, Verdict), Interruption> {
-        let (mut commit, mut action) = Commit::start(parts.len());
         let node = &self.transactions.node;
         // All groups must run the scripts with the same users and libraries.
         let catalog = node.catalog();
+        let send_step = |id: u16, group: u16, part: &Part, causes: &[u8]| {
+            let head = StepHead::encode(attempt, part.script_fingerprint(&catalog), causes);
+            let step = division.encode_step(id, &head, part);
+            // Read before the step, so that an index from before a forced recovery never gets the later generation.
+            let generation = node.map().epoch(group).unwrap_or(0) / RECOVERY_EPOCH_STEP;
+            let reply = self.send(part.slots[0], step, self.step_durability());
+            reply.map(move |reply| {
+                let position = reply.write_position.map(|(group, index)| GroupPosition {
+                    group,
+                    generation,
+                    index,
+                });
+                (reply, position)
+            })
+        };
+        let prepare = |index: usize, mark: &[u8]| {
+            send_step(PREPARE_ID, attempt.participants[index], parts[index], mark)
+        };
+        let is_eager = parts.len() > 1 && self.may_be_eager();
+        let eager_count = if is_eager { parts.len() } else { 0 };
+        let eager = join_all((0..eager_count).map(|index| prepare(index, EAGER_MARK)));
+        let mut eager = eager.await.into_iter();
+        let (mut commit, mut action) = Commit::start(parts.len(), is_eager);
         let (mut prepares, mut last_position) = (Vec::new(), None);
         let mut last_reply = ForwardedCommandReply::new(self.caller, Bytes::new());
         loop {
             prepares.extend(last_position);
-            let (id, part, group, causes) = match action {
-                Action::Prepare(index) => (
-                    PREPARE_ID,
-                    parts[index],
-                    attempt.participants[index],
-                    Vec::new(),
-                ),
+            (last_reply, last_position) = match action {
+                Action::Prepare(index) => match eager.next() {
+                    Some(result) => result,
+                    None => prepare(index, &[]).await,
+                },
                 Action::Decide => {
                     rt::failpoint("transaction-prepared");
-                    (
-                        DECIDE_ID,
-                        decider_part,
-                        attempt.decider,
-                        GroupPosition::encode_list(&prepares),
-                    )
+                    let causes = GroupPosition::encode_list(&prepares);
+                    send_step(DECIDE_ID, attempt.decider, decider_part, &causes).await
                 }
                 Action::Finish => return Ok((last_reply, Verdict::Commit(last_position))),
                 Action::LeaveToResolvers => return Err(Interruption::Reply(last_reply)),
@@ -407,20 +431,13 @@ impl Coordinator<'_> {
                     return Err(self.on_abort(attempt, cause, last_reply));
                 }
             };
-            let head = StepHead::encode(attempt, part.script_fingerprint(&catalog), &causes);
-            let step = division.encode_step(id, &head, part);
-            // Read before the step, so that an index from before a forced recovery never gets the later generation.
-            let generation = node.map().epoch(group).unwrap_or(0) / RECOVERY_EPOCH_STEP;
-            last_reply = self.send(part.slots[0], step, self.step_durability()).await;
-            last_position = last_reply
-                .write_position
-                .map(|(group, index)| GroupPosition {
-                    group,
-                    generation,
-                    index,
-                });
             action = commit.step(StepResult::of(&last_reply));
         }
+    }
+
+    /// An eager attempt that meets a lock is wasted, so none follows soon after one that has.
+    fn may_be_eager(&self) -> bool {
+        !self.is_contended && clock::monotonic_ms() >= self.transactions.contended_until_ms.get()
     }
 
     fn on_abort(
@@ -431,6 +448,12 @@ impl Coordinator<'_> {
     ) -> Interruption {
         match cause {
             AbortCause::Transient => Interruption::Retry,
+            AbortCause::Contended => {
+                let until_ms = clock::monotonic_ms() + CONTENTION_MS;
+                self.transactions.contended_until_ms.set(until_ms);
+                self.is_contended = true;
+                Interruption::Retry
+            }
             AbortCause::Rejected => Interruption::Reply(last_reply),
             AbortCause::TooLate { epoch } => {
                 self.transactions.epoch.update(|known| known.max(epoch));

@@ -18,7 +18,8 @@ use crate::base::retry::Deadline;
 use crate::base::slot::SLOTS;
 use crate::base::slot_set::SlotSet;
 use crate::command::cross_group::{
-    FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, PREPARE_ID, StepHead, YIELD_ID, key_slots,
+    FORGET_ID, LIST_LOCKS_ID, LOCKED_REPLY, PREPARE_ID, StepHead, YIELD_ID, is_eager_prepare,
+    key_slots,
 };
 use crate::command::fan_out::FLUSH_ID;
 use crate::command::{decode_queued_command, mutation};
@@ -199,7 +200,10 @@ impl Locks {
             .flatten()
             .zip(replies)
         {
-            if let Some(key) = WaiterKey::new(sender, command) {
+            // An eager prepare is not sent again.
+            if !is_eager_prepare(command)
+                && let Some(key) = WaiterKey::new(sender, command)
+            {
                 queue.record(
                     key,
                     reply == LOCKED_REPLY,

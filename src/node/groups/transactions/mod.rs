@@ -3,7 +3,9 @@
 //!
 //! | file | runs on | what it does |
 //! |---|---|---|
-//! | `pipeline` | the client's node | orders and merges each connection's requests |
+//! | `pipeline` | the client's node | orders each connection's requests |
+//! | `merge` | the client's node | makes one transaction of pipelined commands |
+//! | `sharing` | the client's node | lets several connections share such a transaction |
 //! | `commit` | the client's node | decides the next step of an attempt, without I/O |
 //! | `coordinator` | the client's node | sends the steps through the forwarder |
 //! | `turns` | the client's node | lets one of its transactions at a time compete for a slot |
@@ -13,8 +15,10 @@
 mod commit;
 mod coordinator;
 mod lock_queue;
+mod merge;
 mod pipeline;
 mod resolver;
+mod sharing;
 mod turns;
 
 pub use lock_queue::Locks;
@@ -35,7 +39,10 @@ pub struct Transactions {
     resolver: Rc<Resolver>,
     /// The highest epoch that any decider has required.
     epoch: Cell<u64>,
+    /// Until then, on the monotonic clock, attempts prepare their participants one at a time.
+    contended_until_ms: Cell<u64>,
     pipelines: RefCell<pipeline::Pipelines>,
+    lanes: RefCell<sharing::Lanes>,
     turns: turns::Turns,
 }
 
@@ -52,7 +59,9 @@ impl Transactions {
             forwarding: forwarding.clone(),
             resolver: resolver.clone(),
             epoch: Cell::new(0),
+            contended_until_ms: Cell::new(0),
             pipelines: RefCell::default(),
+            lanes: RefCell::default(),
             turns: turns::Turns::default(),
         })
     }
