@@ -13,6 +13,7 @@ use super::packed::{
     records, should_try_repack,
 };
 use super::parts::{Indivisible, Trackable, ValueSnapshot};
+use super::recording;
 use super::type_tag::TYPE_HASH;
 use super::undo::{self, Edit, MemberState};
 use super::{Relocator, Text, Value, ValueVariant};
@@ -130,7 +131,7 @@ impl Hash {
     /// Sets a field. Returns whether it is new. O(1).
     #[inline]
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
-        undo::record(self, |hash| hash.state_of(field));
+        recording::record(self, |hash| hash.state_of(field));
         let is_new = match self.0.view_mut() {
             ViewMut::Packed(block) => records::insert::<true>(block, field, value),
             ViewMut::Large(large) => Ok(large.fields.insert(field, value)),
@@ -148,7 +149,7 @@ impl Hash {
     /// Removes a field. Returns whether it existed. O(1).
     #[inline]
     pub fn remove(&mut self, field: &[u8]) -> bool {
-        undo::record(self, |hash| hash.state_of(field));
+        recording::record(self, |hash| hash.state_of(field));
         match self.0.view_mut() {
             ViewMut::Packed(block) => records::remove::<true>(block, field),
             ViewMut::Large(large) => {
@@ -212,7 +213,7 @@ impl Hash {
         if (at_ms.is_none() && self.expiries().is_none()) || self.get(field).is_none() {
             return;
         }
-        undo::record(self, |hash| hash.state_of(field));
+        recording::record(self, |hash| hash.state_of(field));
         let large = self.ensure_large();
         large.fields.mark_changed(field);
         let expiries = large.expiries.get_or_insert_default();

@@ -18,7 +18,7 @@ use super::packed::{Block, CollectionPtr, Either, LIST_NODE_BYTES, ListNode, Vie
 use super::parts::{Indivisible, Pages, ValueSnapshot};
 use super::recording;
 use super::type_tag::TYPE_LIST;
-use super::undo::{self, Edit};
+use super::undo::Edit;
 use super::{Relocator, Text, Value, ValueVariant};
 
 /// The size limit of a packed list, so that its block with the header takes at most 8 KB, as in Redis.
@@ -81,7 +81,7 @@ impl List {
 
     #[inline]
     fn push(&mut self, end: End, bytes: &[u8]) {
-        undo::record(self, |_| Edit::Pushed(end));
+        recording::record(self, |_| Edit::Pushed(end));
         match self.0.view_mut() {
             ViewMut::Packed(block) if element_fits(block, bytes.len()) => {
                 elements::push(block, end, bytes);
@@ -110,7 +110,7 @@ impl List {
                 element
             }
         }?;
-        undo::record(self, |_| Edit::Popped(end, element.clone()));
+        recording::record(self, |_| Edit::Popped(end, element.clone()));
         Some(element)
     }
 
@@ -130,7 +130,7 @@ impl List {
         if index >= self.len() {
             return false;
         }
-        undo::record(self, |list| reversal::splice(index, 1, list.get(index)));
+        recording::record(self, |list| reversal::splice(index, 1, list.get(index)));
         let is_set = match self.0.view_mut() {
             ViewMut::Packed(block) => {
                 let free_bytes = PACKED_BYTES_MAX - block.bytes().len();
@@ -146,7 +146,7 @@ impl List {
 
     /// Inserts an element before the one at `index`, or appends it if `index == len()`.
     pub fn insert(&mut self, index: usize, bytes: &[u8]) {
-        undo::record(self, |list| {
+        recording::record(self, |list| {
             reversal::splice(index.min(list.len()), 1, None)
         });
         match self.0.view_mut() {
@@ -181,7 +181,7 @@ impl List {
         let start = start.min(end);
         for removed in [end..self.len(), 0..start] {
             if !removed.is_empty() {
-                undo::record(self, |list| {
+                recording::record(self, |list| {
                     reversal::splice(removed.start, 0, list.range(removed.start, removed.end))
                 });
             }

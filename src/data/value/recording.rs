@@ -1,6 +1,27 @@
-//! Which value's changes this thread records; see `undo.rs`.
+//! Which value's changes this thread records, and where they go; see `undo.rs`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::thread::LocalKey;
+
+/// A kind of edit. Each has a buffer of its own, so a value's module need not know the other kinds.
+pub(super) trait Recorded: Sized + 'static {
+    /// The edits that this thread has recorded, oldest first.
+    const BUFFER: &'static LocalKey<RefCell<Vec<Self>>>;
+}
+
+/// Implements [`Recorded`].
+macro_rules! recorded {
+    ($edit:ty) => {
+        thread_local! {
+            static EDITS: std::cell::RefCell<Vec<$edit>> = const { std::cell::RefCell::new(Vec::new()) };
+        }
+
+        impl $crate::data::value::recording::Recorded for $edit {
+            const BUFFER: &'static std::thread::LocalKey<std::cell::RefCell<Vec<Self>>> = &EDITS;
+        }
+    };
+}
+pub(super) use recorded;
 
 thread_local! {
     /// The address of that value, or 0.
@@ -28,4 +49,25 @@ pub(super) fn is_recorded<V>(value: &V) -> bool {
 #[inline]
 pub(super) fn is_recording() -> bool {
     RECORDED_ADDRESS.get() != 0
+}
+
+/// Appends an edit if `value` is being recorded.
+#[inline]
+pub(super) fn record<V, E: Recorded>(value: &V, edit: impl FnOnce(&V) -> E) {
+    if is_recorded(value) {
+        push(edit(value));
+    }
+}
+
+/// Like [`record`], for a part of a value.
+#[inline]
+pub(super) fn record_part<E: Recorded>(edit: impl FnOnce() -> E) {
+    if is_recording() {
+        push(edit());
+    }
+}
+
+#[inline(never)]
+pub(super) fn push<E: Recorded>(edit: E) {
+    E::BUFFER.with_borrow_mut(|edits| edits.push(edit));
 }

@@ -13,6 +13,7 @@ use super::packed::{
     should_try_repack,
 };
 use super::parts::{Indivisible, Trackable, ValueSnapshot};
+use super::recording;
 use super::type_tag::TYPE_SET;
 use super::undo::{self, Edit, MemberState};
 use super::{Member, Relocator, Text, Value, ValueVariant};
@@ -134,7 +135,7 @@ impl Set {
     /// Adds a member. Returns whether it is new. O(1).
     #[inline]
     pub fn insert(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
-        undo::record(self, |set| set.state_of(member));
+        recording::record(self, |set| set.state_of(member));
         let is_new = match self.0.view_mut() {
             ViewMut::Packed(block) => insert_packed(block, member),
             ViewMut::Large(large) => Ok(large.members.insert(member, b"")),
@@ -149,7 +150,7 @@ impl Set {
     /// Removes a member. Returns whether it existed. O(1).
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        undo::record(self, |set| set.state_of(member));
+        recording::record(self, |set| set.state_of(member));
         match self.0.view_mut() {
             ViewMut::Packed(block) => match integer_width(block) {
                 Some(width) => {
@@ -177,7 +178,7 @@ impl Set {
             Member::Bytes(bytes) => Text::from_bytes(bytes),
             Member::Int(number) => Text::from_int(number),
         };
-        undo::record(self, |_| {
+        recording::record(self, |_| {
             Edit::Member(member.clone(), Some(MemberState::at(index)))
         });
         match self.0.view_mut() {

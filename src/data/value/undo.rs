@@ -10,13 +10,11 @@
 //! - An edit takes time and memory in proportion to what its method removes or overwrites.
 //! - The undo goes through the containers' own methods, so a running checkpoint or slot move sees it as another change.
 
-use std::cell::RefCell;
-
 use crate::base::limits::UNDO_COPIED_STRING_BYTES_MAX;
 
 use super::bloom::BloomEdit;
 use super::packed::elements::End;
-use super::recording::{self, is_recorded, is_recording};
+use super::recording::{self, Recorded, recorded};
 use super::stream::StreamEdit;
 use super::{Text, Value, ValueRef};
 
@@ -81,10 +79,7 @@ impl Edit {
     }
 }
 
-thread_local! {
-    /// Streams and Bloom filters have buffers of their own.
-    static EDITS: RefCell<Vec<Edit>> = const { RefCell::new(Vec::new()) };
-}
+recorded!(Edit);
 
 /// Records the changes of one value on this thread. The value must not move meanwhile.
 #[must_use]
@@ -97,38 +92,17 @@ impl Recording {
     /// Another value is being recorded.
     pub fn start<V>(value: &V, edits: Vec<Edit>) -> Recording {
         recording::start(value);
-        EDITS.set(edits);
+        Edit::BUFFER.set(edits);
         Recording(())
     }
 
     pub fn finish(self) -> Vec<Edit> {
         recording::stop();
-        let mut edits = EDITS.take();
-        StreamEdit::drain(|edit| edits.push(Edit::Stream(edit)));
-        BloomEdit::drain(|edit| edits.push(Edit::Bloom(edit)));
+        let mut edits = Edit::BUFFER.take();
+        edits.extend(StreamEdit::BUFFER.take().into_iter().map(Edit::Stream));
+        edits.extend(BloomEdit::BUFFER.take().into_iter().map(Edit::Bloom));
         edits
     }
-}
-
-/// Appends an edit if `value` is being recorded.
-#[inline]
-pub(super) fn record<V>(value: &V, edit: impl FnOnce(&V) -> Edit) {
-    if is_recorded(value) {
-        push(edit(value));
-    }
-}
-
-/// Like [`record`], for a node of the recorded list.
-#[inline]
-pub(super) fn record_part(edit: impl FnOnce() -> Edit) {
-    if is_recording() {
-        push(edit());
-    }
-}
-
-#[inline(never)]
-fn push(edit: Edit) {
-    EDITS.with_borrow_mut(|edits| edits.push(edit));
 }
 
 /// The edit that restores what no other edit of `value` covers. `None` if the value is to be copied instead: it is

@@ -11,6 +11,7 @@ use super::packed::{
     should_try_repack,
 };
 use super::parts::{Indivisible, Trackable, ValueSnapshot};
+use super::recording;
 use super::score_tree::{Item, ScoreTree};
 use super::type_tag::TYPE_SORTED_SET;
 use super::undo::{self, Edit};
@@ -72,7 +73,7 @@ impl SortedSet {
         assert!(!score.is_nan(), "a score must not be NaN");
         // Normalizes -0.0 to 0.0.
         let score = score + 0.0;
-        undo::record(self, |set| set.state_of(member));
+        recording::record(self, |set| set.state_of(member));
         let before = match self.0.view_mut() {
             ViewMut::Packed(block) => scored::insert(block, member, score),
             ViewMut::Large(large) => Ok(large.insert(member, score)),
@@ -90,7 +91,7 @@ impl SortedSet {
 
     /// Removes a member and returns its score. O(log n).
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        undo::record(self, |set| set.state_of(member));
+        recording::record(self, |set| set.state_of(member));
         match self.0.view_mut() {
             ViewMut::Packed(block) => scored::remove(block, member),
             ViewMut::Large(large) => {
@@ -105,7 +106,7 @@ impl SortedSet {
     pub fn remove_at(&mut self, rank: usize) -> Option<(Text, f64)> {
         let (member, score) = self.range(rank, rank + 1).next()?;
         let member = Text::from_bytes(member);
-        undo::record(self, |set| set.state_of(&member.as_bytes()));
+        recording::record(self, |set| set.state_of(&member.as_bytes()));
         match self.0.view_mut() {
             ViewMut::Packed(block) => scored::remove_at_rank(block, rank),
             ViewMut::Large(large) => {

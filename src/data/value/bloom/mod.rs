@@ -26,7 +26,7 @@ use crate::rt::memory::round_up_to_size_class;
 
 use super::field::{DeserializeError, put_count, put_field};
 use super::parts::{Indivisible, Sequence, ValueSnapshot};
-use super::recording::is_recorded;
+use super::recording::{self, is_recorded};
 use super::type_tag::TYPE_BLOOM;
 use super::{Relocator, Value, ValueVariant};
 
@@ -175,7 +175,7 @@ impl Bloom {
             let layer = &self.outline.layers[index];
             let start = self.bitmap_bytes - layer.bytes();
             for (offset, _) in hash.probes(layer) {
-                reversal::record(BloomEdit::Byte(start + offset, self.bitmaps[index][offset]));
+                recording::push(BloomEdit::Byte(start + offset, self.bitmaps[index][offset]));
             }
         }
         let layer = &mut self.outline.layers[index];
@@ -212,7 +212,7 @@ impl Bloom {
         if is_recorded(self) {
             let mut old = Vec::new();
             copy_bytes(&self.bitmaps, positions.clone(), &mut old);
-            reversal::record(BloomEdit::Bytes(position, old));
+            recording::push(BloomEdit::Bytes(position, old));
         }
         let spans = self.outline.spans(positions.clone());
         self.bitmaps.update([positions], |bitmaps| {

@@ -1,6 +1,6 @@
 //! Records and undoes the changes of a Bloom filter; see `value/undo.rs`.
 
-use std::cell::RefCell;
+use crate::data::value::recording::recorded;
 
 use super::{Bloom, BloomOutline};
 
@@ -14,20 +14,9 @@ pub enum BloomEdit {
     Bytes(usize, Vec<u8>),
 }
 
-thread_local! {
-    static EDITS: RefCell<Vec<BloomEdit>> = const { RefCell::new(Vec::new()) };
-}
-
-pub(super) fn record(edit: BloomEdit) {
-    EDITS.with_borrow_mut(|edits| edits.push(edit));
-}
+recorded!(BloomEdit);
 
 impl BloomEdit {
-    /// Passes on the edits that this thread has recorded, oldest first.
-    pub fn drain(keep: impl FnMut(BloomEdit)) {
-        EDITS.take().into_iter().for_each(keep);
-    }
-
     pub fn heap_bytes(&self) -> usize {
         match self {
             BloomEdit::Bytes(_, bytes) => bytes.len(),

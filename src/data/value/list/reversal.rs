@@ -3,6 +3,7 @@
 use crate::data::value::field::{ByteReader, put_field};
 use crate::data::value::packed::View;
 use crate::data::value::packed::elements::{self, ElementBuffer, End};
+use crate::data::value::recording;
 use crate::data::value::undo::{self, Edit};
 
 use super::List;
@@ -44,7 +45,7 @@ pub(super) fn remove_equal(
     };
     if let (Some(&first), Some(&last)) = (indexes.first(), indexes.last()) {
         let range = elements::iter_from(node, first).take(last + 1 - first);
-        undo::record_part(|| splice(start + first, last + 1 - first - count, range));
+        recording::record_part(|| splice(start + first, last + 1 - first - count, range));
     }
     elements::remove_equal(node, bytes, limit, from)
 }

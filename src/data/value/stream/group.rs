@@ -12,10 +12,11 @@ use std::ops::Range;
 
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, ValueSnapshot};
+use crate::data::value::recording;
 use crate::data::value::recording::is_recording;
 
 use super::id_map::{IdMap, Record};
-use super::{StreamEdit, StreamId, StreamRules, reversal};
+use super::{StreamEdit, StreamId, StreamRules};
 
 /// The serialized form of `None`, for a group's `entries_read` and a consumer's `active_ms`.
 const NONE_SENTINEL: u64 = u64::MAX;
@@ -330,7 +331,7 @@ impl ConsumerGroup {
 
     #[inline]
     fn record_pending(&self, id: StreamId) {
-        reversal::record_part(|| {
+        recording::record_part(|| {
             let before = self.pending.get(id).map(|stored| {
                 let consumer = self.consumer_by_number(stored.consumer);
                 (
@@ -345,7 +346,7 @@ impl ConsumerGroup {
 
     #[inline]
     fn record_consumer(&self, name: &[u8]) {
-        reversal::record_part(|| {
+        recording::record_part(|| {
             let times = self.consumer(name).map(|one| (one.seen_ms, one.active_ms));
             StreamEdit::InGroup(GroupEdit::Consumer(name.into(), times))
         });

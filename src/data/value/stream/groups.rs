@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use crate::data::value::recording;
+
 use super::group::{ConsumerGroup, PendingEntry};
-use super::{IdempotencyState, Stream, StreamEdit, StreamId, reversal};
+use super::{IdempotencyState, Stream, StreamEdit, StreamId};
 
 /// How many pending entries `claim_oldest` examines per entry requested, since some may have been deleted from the
 /// stream.
@@ -73,7 +75,7 @@ impl Stream {
         self.remove_group(name);
         self.group_bytes += group_memory_bytes(name, &group);
         self.groups.insert(name.into(), group);
-        reversal::record(self, |_| StreamEdit::Group(name.into(), None));
+        recording::record(self, |_| StreamEdit::Group(name.into(), None));
     }
 
     /// Returns whether the group existed.
@@ -82,7 +84,7 @@ impl Stream {
             return false;
         };
         self.group_bytes -= group_memory_bytes(name, &group);
-        reversal::record(self, |_| StreamEdit::Group(name.into(), Some(group.into())));
+        recording::record(self, |_| StreamEdit::Group(name.into(), Some(group.into())));
         true
     }
 
@@ -96,7 +98,7 @@ impl Stream {
         self.group_bytes -= group_memory_bytes(name, group);
         let (last_id, entries_read) = (group.last_id, group.entries_read);
         let result = change(group);
-        reversal::record_part(|| StreamEdit::group_changed(name, last_id, entries_read));
+        recording::record_part(|| StreamEdit::group_changed(name, last_id, entries_read));
         self.group_bytes += group_memory_bytes(name, group);
         Some(result)
     }
@@ -187,7 +189,7 @@ impl Stream {
         for (name, group) in &mut self.groups {
             self.group_bytes -= group_memory_bytes(name, group);
             if group.acknowledge(id) {
-                reversal::record_part(|| {
+                recording::record_part(|| {
                     StreamEdit::group_changed(name, group.last_id, group.entries_read)
                 });
             }

@@ -18,8 +18,9 @@ use std::sync::Arc;
 use crate::data::value::encoding::IdempotencyWindow;
 use crate::data::value::field::{ByteReader, DeserializeError, put_count, put_field};
 use crate::data::value::parts::{Indivisible, NameMap, ValueSnapshot};
+use crate::data::value::recording;
 
-use super::{StreamEdit, StreamId, reversal};
+use super::{StreamEdit, StreamId};
 
 /// The estimated memory per tracked message, excluding its iid.
 const MESSAGE_OVERHEAD_BYTES: usize = 112;
@@ -108,7 +109,7 @@ impl IdempotencyState {
                 ..IdempotencyState::new(window)
             };
             let old = std::mem::replace(self, empty);
-            reversal::record_part(|| StreamEdit::Idempotency(old.into()));
+            recording::record_part(|| StreamEdit::Idempotency(old.into()));
         }
     }
 
@@ -142,7 +143,7 @@ impl IdempotencyState {
         let (name, mut producer) = self.take_producer(producer);
         let iid: Arc<[u8]> = iid.into();
         let known = producer.entry_ids_by_iid.insert(iid.clone(), id);
-        reversal::record_part(|| {
+        recording::record_part(|| {
             let position = || producer.queue.iter().position(|(other, _)| *other == iid);
             let before = known.and_then(|id| Some((position()?, id)));
             StreamEdit::Message(name.clone(), MessageEdit::Added(before))
@@ -223,7 +224,7 @@ impl IdempotencyState {
     fn drop_oldest_message(&mut self, name: &Arc<[u8]>, producer: &mut Producer) {
         if let Some((iid, id)) = producer.queue.pop_front() {
             self.forget_message(producer, &iid);
-            reversal::record_part(|| {
+            recording::record_part(|| {
                 StreamEdit::Message(name.clone(), MessageEdit::Dropped(iid, id))
             });
         }

@@ -30,6 +30,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::data::value::recording;
 use crate::rt::discard;
 
 use super::encoding::{EncodingLimits, IdempotencyWindow};
@@ -153,7 +154,7 @@ impl Stream {
             self.start_new_block(id, limits);
         }
         let last = self.blocks.len() - 1;
-        reversal::record(self, |stream| {
+        recording::record(self, |stream| {
             StreamEdit::Appended(stream.blocks[last].end())
         });
         self.update_block_unrecorded(last, |block| block.push(id, fields));
@@ -173,7 +174,7 @@ impl Stream {
             self.update_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
-        reversal::record(self, |_| StreamEdit::BlockAdded);
+        recording::record(self, |_| StreamEdit::BlockAdded);
     }
 
     /// Whether an entry with this id exists. O(log n + entries of a block).
@@ -244,7 +245,7 @@ impl Stream {
 
     /// Applies `change` to a block and updates `entry_bytes`.
     fn update_block<R>(&mut self, block_index: usize, change: impl FnOnce(&mut Block) -> R) -> R {
-        reversal::record(self, |stream| {
+        recording::record(self, |stream| {
             StreamEdit::BlockChanged(block_index, stream.blocks[block_index].clone())
         });
         self.update_block_unrecorded(block_index, change)
@@ -269,7 +270,7 @@ impl Stream {
         if block.live_count == 0 {
             self.entry_bytes -= block.byte_len();
             let removed = self.blocks.remove(block_index);
-            reversal::record(self, |_| {
+            recording::record(self, |_| {
                 StreamEdit::BlocksRemoved(block_index, Vec::from_iter(removed))
             });
         } else if block.is_sparse() && block_index + 1 < self.blocks.len() {

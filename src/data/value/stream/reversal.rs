@@ -1,9 +1,8 @@
 //! Records and undoes the changes of a stream; see `value/undo.rs`.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
-use crate::data::value::recording::{is_recorded, is_recording};
+use crate::data::value::recording::recorded;
 
 use super::block::{Block, BlockEnd};
 use super::group::GroupEdit;
@@ -44,37 +43,9 @@ pub struct Counters {
     message_counts: Option<(u64, u64)>,
 }
 
-thread_local! {
-    static EDITS: RefCell<Vec<StreamEdit>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Appends an edit if `stream` is being recorded.
-#[inline]
-pub(super) fn record(stream: &Stream, edit: impl FnOnce(&Stream) -> StreamEdit) {
-    if is_recorded(stream) {
-        push(edit(stream));
-    }
-}
-
-/// Like [`record`], for a part of a stream.
-#[inline]
-pub(super) fn record_part(edit: impl FnOnce() -> StreamEdit) {
-    if is_recording() {
-        push(edit());
-    }
-}
-
-#[inline(never)]
-fn push(edit: StreamEdit) {
-    EDITS.with_borrow_mut(|edits| edits.push(edit));
-}
+recorded!(StreamEdit);
 
 impl StreamEdit {
-    /// Passes on the edits that this thread has recorded, oldest first.
-    pub fn drain(keep: impl FnMut(StreamEdit)) {
-        EDITS.take().into_iter().for_each(keep);
-    }
-
     pub(super) fn group_changed(
         name: &[u8],
         last_id: StreamId,

@@ -1,7 +1,9 @@
 //! Trimming: removes a stream's oldest entries.
 
+use crate::data::value::recording;
+
 use super::block::Block;
-use super::{Stream, StreamEdit, StreamId, reversal};
+use super::{Stream, StreamEdit, StreamId};
 
 #[derive(Debug, Clone, Copy)]
 pub enum TrimThreshold {
@@ -187,7 +189,7 @@ impl Stream {
             self.entry_bytes -= block.byte_len();
         }
         if plan.leading_blocks > 0 {
-            reversal::record(self, |stream| {
+            recording::record(self, |stream| {
                 let removed = stream.blocks.range(..plan.leading_blocks).cloned();
                 StreamEdit::BlocksRemoved(0, removed.collect())
             });
