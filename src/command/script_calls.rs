@@ -353,15 +353,16 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
     /// Runs a call that has passed all checks.
     #[inline]
     fn run_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Reply<'static> {
-        self.has_read_access_clock |= reads_access_clock(spec, self.context)
+        if reads_access_clock(spec, self.context)
             && self.context.local_shard().is_none()
-            && !self.may_outer_script_write;
-        // From here on, a limit may stop the script on only some replicas, so it must not decide about its effects.
-        if self.has_read_access_clock
-            && self.stop_control.is_some()
-            && self.channels_to_recount.0.is_empty()
+            && !self.may_outer_script_write
         {
-            self.commit();
+            // From here on, a limit may stop the script on only some replicas, so it must have nothing to undo.
+            let has_effect = (self.stop_control.as_ref()).is_some_and(StopControl::has_effect);
+            if has_effect && self.context.sink.undo.is_open() {
+                return Reply::Error(self.at_limit(ACCESS_CLOCK_AFTER_EFFECT));
+            }
+            self.has_read_access_clock = true;
         }
         let context = &mut *self.context;
         context.may_caller_write =
@@ -676,6 +677,10 @@ const WRITE_IN_READ_ONLY_SCRIPT: Error =
 const EFFECT_AFTER_ACCESS_CLOCK: Error = Error::from_static(
     "ERR a script cannot write or publish after OBJECT IDLETIME or OBJECT FREQ, whose replies differ between \
      replicas. Read them with EVAL_RO, and write in another call",
+);
+const ACCESS_CLOCK_AFTER_EFFECT: Error = Error::from_static(
+    "ERR a script that has written or published cannot call OBJECT IDLETIME or OBJECT FREQ, whose replies differ \
+     between replicas. Read them in another call",
 );
 const NOT_ALLOWED_IN_SCRIPT: Error =
     Error::from_static("ERR This Redis command is not allowed from script");

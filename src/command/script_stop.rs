@@ -101,6 +101,11 @@ impl StopControl {
         }
     }
 
+    /// Whether the script has called a write, or has published.
+    pub fn has_effect(&self) -> bool {
+        self.has_effect
+    }
+
     /// Whether the script has had no effect, and can have none.
     fn is_without_effect(&self) -> bool {
         let is_too_late = self.mode.is_provisional && lua::work_spent() > SCRIPT_PROVISIONAL_WORK;

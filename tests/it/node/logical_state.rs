@@ -75,7 +75,7 @@ fn a_script_replays_with_the_command_names_that_it_ran_with() {
 }
 
 #[test]
-fn a_script_can_read_an_access_clock_but_not_write_after_it() {
+fn a_script_can_read_an_access_clock_or_write_but_not_both() {
     let server = Server::with_cores(3, &["--maxmemory-policy", "allkeys-lru"]);
     let mut client = server.client();
     let read = "redis.call('OBJECT', 'IDLETIME', KEYS[1])";
@@ -93,6 +93,17 @@ fn a_script_can_read_an_access_clock_but_not_write_after_it() {
         "key",
     ]);
     assert!(refusal.is_error("ERR a script cannot write"), "{refusal:?}");
+    assert_eq!(client.run("GET key"), bulk("1"));
+
+    // A limit could stop the rest on only some replicas, so the read is refused, and the script undone.
+    let script = format!("redis.call('SET', KEYS[1], 2) {read} while true do end");
+    let refusal = client.call(&["EVAL", &script, "1", "key"]);
+    assert!(refusal.is_error("ERR a script that has"), "{refusal:?}");
+    assert_eq!(client.run("GET key"), bulk("1"));
+    assert_eq!(client.run("CONFIG SET script-max-work 30000000"), ok());
+    let caught = script.replace("call('OBJECT'", "pcall('OBJECT'");
+    let stopped = client.call(&["EVAL", &caught, "1", "key"]);
+    assert!(format!("{stopped:?}").contains("script-max-work"));
     assert_eq!(client.run("GET key"), bulk("1"));
 
     // Without the matching policy, every node returns the same error.
