@@ -113,7 +113,7 @@ pub enum Feature {
     GuardedFullSync,
     /// The messages of a transaction with key commands are in its log entry.
     LoggedMessages,
-    /// A script that the server stops is undone.
+    /// A script that the server stops is undone, and one with an effect cannot read an access clock.
     UndoneScripts,
     /// A script gets the subscriber counts of channels that are not among its arguments.
     ComputedChannels,
@@ -128,6 +128,8 @@ pub enum Feature {
     DeletedKeyLists,
     /// An unconfirmed pop keeps its key's expiry.
     PopExpiry,
+    /// Deleting or replacing a key drops its unconfirmed pops.
+    PurgedPops,
 }
 
 impl Feature {
@@ -192,6 +194,7 @@ impl Feature {
             | Feature::AtomicFlush
             | Feature::DeletedKeyLists
             | Feature::PopExpiry
+            | Feature::PurgedPops
             | Feature::NestedCustomCommands
             | Feature::OpenKeyRanges => FIFTH,
         }

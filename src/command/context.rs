@@ -269,6 +269,7 @@ impl Context<'_> {
 
     /// Stores a command's result collection without an expiry. An empty result deletes the key.
     pub fn store(&mut self, key: &[u8], result: Value) {
+        self.purge_pops(self.db, key);
         match result.is_empty_collection() {
             true => drop(self.remove(key)),
             false => self.set(key, result, 0),

@@ -11,7 +11,8 @@
 //!
 //! All three are idempotent, so they are repeated after an unknown outcome. Elements go back through an ordinary
 //! `LPUSH`, `RPUSH` or `ZADD NX`, which blocked clients, notifications, the change feed and Redis replicas see. A push
-//! that creates its key again also restores the expiry that the key had at the pop.
+//! that creates its key again also restores the expiry that the key had at the pop. A command that deletes or replaces
+//! the key drops its pops ([`Context::purge_pops`]), as it would have removed their elements.
 //!
 //! Only top-level commands with [`Flags::POP`] are covered. A transaction or script may already have acted on an
 //! element.

@@ -49,7 +49,7 @@ pub(super) fn commit(
     listener: &mut dyn Listener,
     fanout: Option<Fanout>,
 ) {
-    let version = context.version;
+    let (version, purged_keys) = (context.version, context.sink.undo.take_purged_keys());
     context.sink.close_undo_log(|event| {
         let spec = by_id(event.command).expect("the script has called the command");
         if !spec.is_publish_command() {
@@ -58,4 +58,7 @@ pub(super) fn commit(
             listener.publish(spec, event.args, fanout);
         }
     });
+    for (db, key) in purged_keys {
+        context.purge_pops(db.into(), &key);
+    }
 }

@@ -32,6 +32,10 @@ impl Shard {
             }
             return StepOutcome::Done;
         }
+        // Wait for lent slots. Otherwise the command would miss their keys or pops, or those would reappear after a flush.
+        if self.keyspace.has_lent_slots() {
+            return StepOutcome::Stalled;
+        }
         if combine == Combine::Unsynchronized {
             let reply = self.run_on_own_keyspace(command, args, host);
             if self.id == 0 {
@@ -39,10 +43,6 @@ impl Shard {
                 finish_command(command, args, timing, &reply, host);
             }
             return StepOutcome::Done;
-        }
-        // Wait for lent slots. Otherwise the command would miss their keys, or those would reappear after a flush.
-        if self.keyspace.has_lent_slots() {
-            return StepOutcome::Stalled;
         }
         if super::unowned::needs_finished_key_drop(command.spec)
             && !self.drop_remaining_unowned_keys(host)

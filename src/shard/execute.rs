@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::base::key_version::Version;
 use crate::base::metrics::Timing;
+use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::{Catalog, Feature};
 use crate::command::mutation::Trailer;
 use crate::command::wait_parts::ReadyKey;
@@ -474,11 +475,30 @@ impl Shard {
             },
         );
         let version = context.version;
-        self.spans = spans;
         if pop_id.is_some() {
             std::mem::swap(&mut self.detached_pops, &mut self.keyspace.unconfirmed_pops);
+            if !others.is_empty() {
+                self.hand_pop_to_owner(command, args, others);
+            }
         }
+        self.spans = spans;
         self.adopt_changed_catalog(version, host);
+    }
+
+    /// Moves a pop that has run on all keyspaces to the one that has its key.
+    fn hand_pop_to_owner(
+        &mut self,
+        command: &Command<'_>,
+        args: Args<'_>,
+        others: &mut [Keyspace],
+    ) {
+        command.spec.for_each_key(args, |index| {
+            let (key, pops) = (args.get(index), &mut self.keyspace.unconfirmed_pops);
+            let owner = shard_of(slot_of(key), self.shards);
+            if owner != self.id {
+                pops.move_key_to(&mut others[owner].unconfirmed_pops, command.header.db, key);
+            }
+        });
     }
 }
 

@@ -30,7 +30,7 @@
 //! | the tombstone, which is an absent key's version | a slot | the loan, which carries it |
 //! | other keys of a slot (`SORT BY`, confined scripts) | a slot | waiting until the shard has no slot lent |
 //! | any other key, key counts | a keyspace | waiting until no shard has a slot lent |
-//! | unconfirmed pops | the shard that ran the pop | reading them only on all keyspaces |
+//! | unconfirmed pops | a key | the loan, which brings back their changes; settling them only when no slot is lent |
 //! | the catalog, the last flush or `SWAPDB`, cancelled pops | every shard | changing all copies at one log position |
 //!
 //! Routing requests to shards, and replies back to clients, is done in `node/`.

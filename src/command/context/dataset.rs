@@ -358,6 +358,22 @@ impl Context<'_> {
         }
     }
 
+    /// Drops the unconfirmed pops of a key that a client deletes or replaces, so that no element returns to it. Call it
+    /// also if the key is absent, since such a pop may have emptied it.
+    #[inline]
+    pub fn purge_pops(&mut self, db: usize, key: &[u8]) {
+        let db = db as u8;
+        if !self.dataset.keyspace_of(key).may_have_pops_of(db, key)
+            || !self.supports(Feature::PurgedPops)
+        {
+            return;
+        }
+        match self.sink.undo.is_open() {
+            true => self.sink.undo.defer_purge(db, key),
+            false => self.on_shard_of(key, |owner| owner.dataset.keyspace.drop_pops_of(db, key)),
+        }
+    }
+
     /// Undoes the running script.
     pub(in crate::command) fn undo_script(&mut self) {
         let dataset = &mut self.dataset;

@@ -5,6 +5,8 @@
 //! command names are moved, but the owner must run no command on any key of a lent slot. It may lend further keys of that slot to the same borrower,
 //! which runs the commands in log order and still has the tombstone.
 //!
+//! A key's unconfirmed pops stay with the owner. The loan brings back the new ones, and whether to drop the old ones.
+//!
 //! A loan passes through [`Keyspace::lend`] on the owner, [`Keyspace::attach_loan`] and [`Keyspace::detach_loan`] on
 //! the borrower, and [`Keyspace::take_back`] on the owner. There is no other way to move a key between shards.
 
@@ -17,9 +19,10 @@ use crate::base::slot::slot_of;
 use super::Keyspace;
 use super::deleted_keys::SlotDeletions;
 use super::entry::Entry;
+use super::unconfirmed_pops::OwnedPop;
 
 /// A key that a command names.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LoanKey {
     hash: u64,
     slot: u16,
@@ -61,15 +64,27 @@ struct LentKey {
     existed_when_lent: bool,
     /// `None` if the borrower has got the slot's tombstone with an earlier key.
     tombstone: Option<(u64, SlotDeletions)>,
+    /// `None` if the owner has no unconfirmed pop of the key.
+    owners_pops: Option<OwnersPops>,
+    /// The pops that have run on the borrower.
+    new_pops: Vec<OwnedPop>,
 }
 
-/// What a keyspace has lent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnersPops {
+    Kept,
+    Dropped,
+}
+
+/// What a keyspace has lent, and what it must know of the keys that it has borrowed.
 #[derive(Default)]
 pub(super) struct OpenLoans {
     /// By database and slot.
     slots: HashMap<(u8, u16), LentSlot>,
     /// One hash for each lent key. A collision only makes a command wait.
     key_hashes: HashTable<u64>,
+    /// The borrowed keys whose owners have unconfirmed pops of them.
+    borrowed_with_pops: HashMap<LoanKey, OwnersPops>,
 }
 
 struct LentSlot {
@@ -170,7 +185,10 @@ impl Keyspace {
         let take = |key: LoanKey| {
             let database = &mut self.databases[usize::from(key.db)];
             let (entry, is_first) = (database.unlink(&key.name), loans.add(&key, borrower));
+            let has_pops = self.unconfirmed_pops.may_have_key(&key.name);
             LentKey {
+                owners_pops: has_pops.then_some(OwnersPops::Kept),
+                new_pops: Vec::new(),
                 tombstone: is_first.then(|| database.deletions_of(key.slot)),
                 existed_when_lent: entry.is_some(),
                 entry,
@@ -182,7 +200,13 @@ impl Keyspace {
 
     /// Makes another shard's keys and tombstones part of this keyspace.
     pub fn attach_loan(&mut self, SlotLoan(mut keys): SlotLoan) -> AttachedLoan {
-        keys.iter_mut().for_each(|lent| self.put_lent_key(lent));
+        for lent in &mut keys {
+            self.put_lent_key(lent);
+            if let Some(pops) = lent.owners_pops {
+                let loans = self.open_loans.get_or_insert_default();
+                loans.borrowed_with_pops.insert(lent.key.clone(), pops);
+            }
+        }
         AttachedLoan(keys)
     }
 
@@ -193,6 +217,10 @@ impl Keyspace {
             let database = self.db_mut(lent.key.db.into());
             lent.entry = database.unlink(&lent.key.name);
             lent.tombstone = Some(database.deletions_of(lent.key.slot));
+            lent.new_pops = self.unconfirmed_pops.take_key(lent.key.db, &lent.key.name);
+            if let (Some(_), Some(loans)) = (lent.owners_pops, &mut self.open_loans) {
+                lent.owners_pops = loans.borrowed_with_pops.remove(&lent.key);
+            }
         }
         SlotLoan(keys)
     }
@@ -225,6 +253,30 @@ impl Keyspace {
                     .record_removal(&lent.key.name);
             }
             self.put_lent_key(&mut lent);
+            if lent.owners_pops == Some(OwnersPops::Dropped) {
+                self.drop_pops_of(lent.key.db, &lent.key.name);
+            }
+            self.unconfirmed_pops.push_all(lent.new_pops);
+        }
+    }
+
+    /// False only if a key that this keyspace owns or has borrowed has no unconfirmed pop.
+    #[inline]
+    pub fn may_have_pops_of(&self, db: u8, key: &[u8]) -> bool {
+        self.unconfirmed_pops.may_have_key(key)
+            || self.open_loans.as_ref().is_some_and(|loans| {
+                let borrowed = &loans.borrowed_with_pops;
+                !borrowed.is_empty() && borrowed.contains_key(&LoanKey::new(db, key))
+            })
+    }
+
+    /// Drops the unconfirmed pops of a key that this keyspace owns or has borrowed.
+    pub fn drop_pops_of(&mut self, db: u8, key: &[u8]) {
+        self.unconfirmed_pops.remove_key(db, key, |_| {});
+        if let Some(loans) = &mut self.open_loans
+            && let Some(pops) = loans.borrowed_with_pops.get_mut(&LoanKey::new(db, key))
+        {
+            *pops = OwnersPops::Dropped;
         }
     }
 

@@ -1,12 +1,15 @@
 //! The pops whose delivery to a client is not confirmed yet. `command/pops.rs` has the protocol.
 //!
 //! They are replicated state like the keys: they go into checkpoints, and to a new Raft group. No client's command sees
-//! them; a flush drops them, and `SWAPDB` moves them. They do not count towards `maxmemory`, so that a pop frees memory
-//! for the next write. A pop stays on the shard that ran it, which need not own its key, so the commands that settle
-//! pops visit every shard.
+//! them; a flush or the deletion of their key drops them, and `SWAPDB` moves them. They do not count towards `maxmemory`,
+//! so that a pop frees memory for the next write. A pop is on the shard that owns its key: one that has run on a lent
+//! key goes home with the loan (`slot_loan.rs`).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::RangeInclusive;
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::limits::POP_BUFFER_SPARE_BYTES_MAX;
 use crate::base::slot::slot_of;
@@ -22,9 +25,17 @@ const POP_SEQUENCE_BITS: u32 = 40;
 pub struct UnconfirmedPops {
     /// A confirmation comes from one core, and touches only that core's buffer. No buffer is empty.
     by_origin: BTreeMap<u64, PopBuffer>,
+    key_counts: KeyCounts,
     /// The ids of pops that must not run, each with the time of its cancellation. Every shard has all of them.
     cancelled: BTreeMap<u64, u64>,
 }
+
+/// The number of pops for each hash of a key and each origin.
+#[derive(Debug, Default, PartialEq)]
+struct KeyCounts(BTreeMap<(u64, u64), usize>);
+
+/// A pop, with its key and its elements.
+pub(super) type OwnedPop = (PopInfo, Vec<u8>, Vec<u8>);
 
 /// Pops, with their keys and elements in one allocation.
 #[derive(Debug, Default)]
@@ -51,6 +62,7 @@ impl UnconfirmedPops {
     pub const fn new() -> UnconfirmedPops {
         UnconfirmedPops {
             by_origin: BTreeMap::new(),
+            key_counts: KeyCounts(BTreeMap::new()),
             cancelled: BTreeMap::new(),
         }
     }
@@ -58,6 +70,7 @@ impl UnconfirmedPops {
     /// Adds a pop, whose elements `write_elements` appends.
     #[inline]
     pub fn push(&mut self, info: PopInfo, key: &[u8], write_elements: impl FnOnce(&mut Vec<u8>)) {
+        self.key_counts.add(key, origin_of(info.id));
         let buffer = self.by_origin.entry(origin_of(info.id)).or_default();
         let capacities = (buffer.pops.capacity(), buffer.bytes.capacity());
         buffer.bytes.extend_from_slice(key);
@@ -71,6 +84,56 @@ impl UnconfirmedPops {
         if capacities != (buffer.pops.capacity(), buffer.bytes.capacity()) {
             buffer.exempt_from_maxmemory();
         }
+    }
+
+    pub(super) fn push_all(&mut self, pops: Vec<OwnedPop>) {
+        for (info, key, elements) in pops {
+            self.push(info, &key, |out| out.extend_from_slice(&elements));
+        }
+    }
+
+    /// False only if no database has a pop of `key`.
+    #[inline]
+    pub(super) fn may_have_key(&self, key: &[u8]) -> bool {
+        !self.by_origin.is_empty() && self.key_counts.origins_of(key).next().is_some()
+    }
+
+    /// Removes the pops of a key, and shows them to `visit`. O(pops of the cores that have popped from it), or O(1) for
+    /// each of them whose only such pop is its last.
+    pub(super) fn remove_key(&mut self, db: u8, key: &[u8], mut visit: impl FnMut(PopRecord<'_>)) {
+        if !self.may_have_key(key) {
+            return;
+        }
+        let mut is_removed = |pop: PopRecord<'_>| {
+            let is_of_key = pop.info.db == db && pop.key == key;
+            if is_of_key {
+                visit(pop);
+            }
+            is_of_key
+        };
+        for (origin, count) in Vec::from_iter(self.key_counts.origins_of(key)) {
+            let buffer = self.by_origin.get_mut(&origin).expect("a counted pop");
+            if count == 1 && buffer.pops.len() > 1 && buffer.remove_last_if(&mut is_removed) {
+                self.key_counts.subtract(key, origin);
+            } else {
+                self.remove_from(origin..=origin, &mut is_removed);
+            }
+        }
+    }
+
+    /// Like [`UnconfirmedPops::remove_key`], and returns the pops.
+    #[inline]
+    pub(super) fn take_key(&mut self, db: u8, key: &[u8]) -> Vec<OwnedPop> {
+        let mut taken = Vec::new();
+        self.remove_key(db, key, |pop| {
+            taken.push((pop.info, pop.key.to_vec(), pop.elements.to_vec()))
+        });
+        taken
+    }
+
+    /// Hands the pops of a key to the shard that owns it.
+    pub fn move_key_to(&mut self, owner: &mut UnconfirmedPops, db: u8, key: &[u8]) {
+        owner.push_all(self.take_key(db, key));
     }
 
     /// Drops the pops whose ids are in `ranges`, which are sorted. O(pops of the cores that chose those ids).
@@ -164,15 +227,51 @@ impl UnconfirmedPops {
         origins: RangeInclusive<u64>,
         mut is_removed: impl FnMut(PopRecord<'_>) -> bool,
     ) {
-        let emptied = self.by_origin.extract_if(origins, |_, buffer| {
-            buffer.remove(&mut is_removed);
+        let emptied = self.by_origin.extract_if(origins, |origin, buffer| {
+            buffer.remove(&mut |pop| {
+                let is_removed = is_removed(pop);
+                if is_removed {
+                    self.key_counts.subtract(pop.key, *origin);
+                }
+                is_removed
+            });
             buffer.pops.is_empty()
         });
         emptied.for_each(drop);
     }
 }
 
+impl KeyCounts {
+    #[inline]
+    fn add(&mut self, key: &[u8], origin: u64) {
+        *self.0.entry((xxh3_64(key), origin)).or_default() += 1;
+    }
+
+    #[inline]
+    fn subtract(&mut self, key: &[u8], origin: u64) {
+        match self.0.entry((xxh3_64(key), origin)) {
+            Entry::Occupied(count) if *count.get() == 1 => drop(count.remove()),
+            Entry::Occupied(mut count) => *count.get_mut() -= 1,
+            Entry::Vacant(_) => unreachable!("every pop is counted"),
+        }
+    }
+
+    /// Each origin that may have pops of `key`, with an upper bound on their number.
+    fn origins_of(&self, key: &[u8]) -> impl Iterator<Item = (u64, usize)> {
+        let hash = xxh3_64(key);
+        let counts = self.0.range((hash, 0)..=(hash, u64::MAX));
+        counts.map(|((_, origin), count)| (*origin, *count))
+    }
+}
+
 impl PopBuffer {
+    fn remove_last_if(&mut self, is_removed: &mut impl FnMut(PopRecord<'_>) -> bool) -> bool {
+        let PopBuffer { pops, bytes, .. } = self;
+        let last = pops.pop_if(|pop| is_removed(pop.record(&bytes[bytes.len() - pop.bytes()..])));
+        last.inspect(|pop| bytes.truncate(bytes.len() - pop.bytes()))
+            .is_some()
+    }
+
     fn remove(&mut self, is_removed: &mut impl FnMut(PopRecord<'_>) -> bool) {
         let PopBuffer { pops, bytes, .. } = self;
         // The pops in `kept` are adjacent, and move to `write_offset` in one copy.
@@ -259,6 +358,20 @@ mod tests {
         assert_eq!(pops, pops_with(&[1, 30, last + 2, far]));
         pops.confirm(std::slice::from_ref(&(0..=far)));
         assert_eq!(pops, UnconfirmedPops::new());
+    }
+
+    #[test]
+    fn the_pops_of_a_key_are_removed_from_every_origin() {
+        let mut pops = pops_with(&[1, 2, 3, SECOND_ORIGIN]);
+        let other_origin = PopInfo {
+            id: SECOND_ORIGIN + 1,
+            ..pops.iter().next().unwrap().info
+        };
+        pops.push(other_origin, b"2", |out| out.push(0));
+        assert_eq!(pops.take_key(0, b"2"), []);
+        assert_eq!(pops.take_key(2, b"2").len(), 2);
+        assert!(!pops.may_have_key(b"2"));
+        assert_eq!(pops, pops_with(&[1, 3, SECOND_ORIGIN]));
     }
 
     #[test]

@@ -16,20 +16,20 @@
 use std::fmt;
 use std::hash::BuildHasher;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use hashbrown::HashTable;
 
 use crate::base::limits::{DATABASES, UNDO_EDIT_BYTES_SOFT, UNDO_IDLE_ITEMS_MAX};
 use crate::base::slot::{shard_of, slot_of};
 use crate::base::tombstones::Tombstones;
 use crate::data::value::Text;
-use crate::data::value::chunk::PopInfo;
 use crate::data::value::undo::{self, Edit, Recording};
 
 use super::Keyspace;
 use super::database::{Database, FlushedKeys};
 use super::deleted_keys::{DeletedKeys, SlotDeletions};
 use super::entry::{Entry, EntryMeta, EntryRef};
+use super::unconfirmed_pops::OwnedPop;
 
 #[derive(Default)]
 pub struct UndoLog {
@@ -41,6 +41,8 @@ pub struct UndoLog {
     edit_bytes: usize,
     /// All that a deletion changes for `WATCH`, by database and slot, as it was before the first.
     deletions: HashMap<(u8, u16), (u64, SlotDeletions)>,
+    /// The keys whose unconfirmed pops are dropped unless the script is undone, with their databases.
+    purged_keys: HashSet<(u8, Box<[u8]>)>,
     /// Present once the script has flushed or swapped a database.
     databases: Option<Box<SavedDatabases>>,
 }
@@ -78,16 +80,13 @@ enum Step {
     Flushed(usize, u8, Box<FlushedKeys>),
 }
 
-/// An unconfirmed pop, with its key and its elements.
-type SavedPop = (PopInfo, Vec<u8>, Vec<u8>);
-
 struct SavedDatabases {
     /// The original number of each database.
     numbers: [u8; DATABASES],
     /// By shard and database.
     tombstones: HashMap<(usize, u8), (Tombstones, DeletedKeys)>,
     /// By shard.
-    pops: HashMap<usize, Vec<SavedPop>>,
+    pops: HashMap<usize, Vec<OwnedPop>>,
     is_flushed: [bool; DATABASES],
     /// The shards and databases that hold nothing to restore: they were flushed, and got no recorded value since.
     disposable: Vec<(usize, u8)>,
@@ -276,6 +275,25 @@ impl UndoLog {
         };
         self.keys
             .insert_unique(hash(&saved.key), saved, |saved| hash(&saved.key));
+    }
+
+    /// Notes that the unconfirmed pops of a key are to be dropped at the script's end.
+    pub fn defer_purge(&mut self, db: u8, name: &[u8]) {
+        self.purged_keys
+            .insert((self.original_number(db), name.into()));
+    }
+
+    /// The keys of [`UndoLog::defer_purge`], in no particular order.
+    #[inline]
+    pub fn take_purged_keys(&mut self) -> Vec<(u8, Box<[u8]>)> {
+        if self.purged_keys.is_empty() {
+            return Vec::new();
+        }
+        let keys = std::mem::take(&mut self.purged_keys).into_iter();
+        Vec::from_iter(keys.map(|(original, name)| {
+            let db = (0..DATABASES as u8).find(|db| self.original_number(*db) == original);
+            (db.expect("swaps permute the databases"), name)
+        }))
     }
 
     /// Makes the next edits those of this key.
@@ -500,9 +518,7 @@ impl Shards<'_, '_> {
         for (shard, saved) in saved.pops {
             let pops = &mut self.0[shard].unconfirmed_pops;
             pops.remove(|_| true);
-            for (info, key, elements) in saved {
-                pops.push(info, &key, |out| out.extend_from_slice(&elements));
-            }
+            pops.push_all(saved);
         }
     }
 

@@ -156,6 +156,9 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
             return Err(BAD_FORMAT_ERROR);
         }
     }
+    if options.replace {
+        context.purge_pops(context.db, key);
+    }
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
         context.remove(key);
     } else {

@@ -33,6 +33,7 @@ use crate::net::resp::{Args, Reply};
 fn del<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let removed = args.iter_from(1).enumerate().filter(|(index, key)| {
         context.prefetch(args, *index, 1);
+        context.purge_pops(context.db, key);
         context.remove(key)
     });
     Ok(Reply::count(removed.count()))

@@ -38,6 +38,7 @@ pub(super) fn rename<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
         return Err(Error::NO_SUCH_KEY);
     }
     if from != to {
+        context.purge_pops(context.db, to);
         context.move_value(from, (context.db, to));
     }
     Ok(Reply::Ok)
@@ -83,6 +84,9 @@ pub(super) fn copy<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         return Ok(Reply::Int(0));
     }
     let (value, expires_at_ms) = (entry.value().to_value(), entry.expires_at_ms());
+    if replace {
+        context.purge_pops(destination, to);
+    }
     context
         .write_handle_of(destination)
         .set(to, value, expires_at_ms);

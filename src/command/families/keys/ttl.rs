@@ -73,6 +73,7 @@ fn update_expiry<'k>(
     match u64::try_from(at_ms) {
         Ok(at_ms) if at_ms > context.now_ms => context.set_expiry(key, at_ms),
         _ => {
+            context.purge_pops(context.db, key);
             context.remove(key);
         }
     }

@@ -227,7 +227,8 @@ fn reconcile_in_flight_steps(writer: &mut Writer, found: &Dataset) -> Result<(),
     }
 }
 
-/// The model after the shortest prefix of `steps` that results in the state `found`, if there is such a prefix.
+/// The model after the shortest prefix of `steps` that results in the state `found`, if there is such a prefix. The
+/// elements of its last pops may have been returned.
 fn find_matching_prefix(
     model: &Model,
     steps: &[Step],
@@ -236,10 +237,13 @@ fn find_matching_prefix(
 ) -> Option<Model> {
     let mut model = model.clone();
     for index in 0..=steps.len() {
-        if model_matches(&model, found) {
+        if let Some(model) = model.after_restart().find(|one| model_matches(one, found)) {
             return Some(model);
         }
         let step = steps.get(index)?;
+        if !step.is_transaction {
+            model.keep_popped_element(&step.commands[0]);
+        }
         for command in &step.commands {
             let replies = model.possible_replies(command);
             if replies.len() > 1 {

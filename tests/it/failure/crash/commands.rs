@@ -51,15 +51,9 @@ impl CommandGenerator {
             _ => 1 + self.rng.below(64),
         };
         let mut spops_left = 1;
-        let mut steps: Vec<Step> = (0..length)
+        (0..length)
             .map(|_| self.random_step(now_ms, &mut spops_left))
-            .collect();
-        // A restart returns the elements of a pop whose reply was not sent. Only for the last step is the result that of
-        // a prefix, so the other pops become transactions, which are final.
-        for step in steps.iter_mut().rev().skip(1) {
-            step.is_transaction |= step.commands[0][0].windows(3).any(|part| part == b"POP");
-        }
-        steps
+            .collect()
     }
 
     fn random_step(&mut self, now_ms: u64, spops_left: &mut u32) -> Step {

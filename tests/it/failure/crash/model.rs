@@ -2,6 +2,7 @@
 //! several connections write, it tracks only the elements that this connection added.
 
 mod collections;
+mod pops;
 mod strings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -86,6 +87,8 @@ type CommandResult = Result<ExpectedReply, WrongType>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
     pub keys: BTreeMap<Bytes, KeyState>,
+    /// The pops in flight whose elements a restart may return, oldest first.
+    unanswered_pops: Vec<pops::Pop>,
 }
 
 impl Model {
@@ -137,6 +140,7 @@ impl Model {
         random_reply: Option<&Value>,
         window: TimeWindow,
     ) {
+        self.drop_purged_pops(command, window);
         // Only the state matters here, not the predicted reply.
         let _ = self.apply_and_check_reply(command, random_reply.unwrap_or(&Value::Nil), window);
     }
