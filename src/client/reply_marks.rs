@@ -113,6 +113,7 @@ impl ReplyMarks {
                 unsent.journal.remove(mark.pop_id);
                 unsent.offered_count += 1;
             }
+            unsent.journal.flush();
         }
     }
 

@@ -16,17 +16,14 @@ unsafe impl Send for SharedMapping {}
 unsafe impl Sync for SharedMapping {}
 
 impl SharedMapping {
-    /// Allocates the first `bytes` of `file`, and maps them.
-    ///
-    /// # Errors
-    /// The disk is full, or its file system may not overwrite blocks in place. A store would then raise `SIGBUS` once the
-    /// disk is full.
-    pub fn allocate(file: &File, bytes: usize) -> io::Result<SharedMapping> {
-        let (descriptor, mut stats) = (file.as_raw_fd(), MaybeUninit::<libc::statfs>::uninit());
+    /// Whether the file system of `file` is known to overwrite blocks in place. On any other, a store to a mapping may
+    /// raise `SIGBUS` once the disk is full.
+    pub fn is_safe_for(file: &File) -> bool {
+        let mut stats = MaybeUninit::<libc::statfs>::uninit();
         // SAFETY: the descriptor is open, and `stats` is read only after the kernel has filled it.
         let kind = unsafe {
-            if libc::fstatfs(descriptor, stats.as_mut_ptr()) != 0 {
-                return Err(io::Error::last_os_error());
+            if libc::fstatfs(file.as_raw_fd(), stats.as_mut_ptr()) != 0 {
+                return false;
             }
             stats.assume_init().f_type
         };
@@ -35,25 +32,28 @@ impl SharedMapping {
             libc::XFS_SUPER_MAGIC,
             libc::TMPFS_MAGIC,
         ];
-        if !in_place
+        in_place
             .iter()
             .any(|magic| i128::from(*magic) == i128::from(kind))
-        {
-            return Err(io::Error::other(
-                "the file system is not ext4, XFS or tmpfs",
-            ));
-        }
+    }
+
+    /// Allocates `bytes` of `file` from `offset` on, and maps them. Ask [`SharedMapping::is_safe_for`] first.
+    ///
+    /// # Errors
+    /// The disk is full, or `offset` is not a multiple of the page size.
+    pub fn allocate(file: &File, offset: u64, bytes: usize) -> io::Result<SharedMapping> {
+        let (descriptor, offset) = (file.as_raw_fd(), offset as libc::off_t);
         let protection = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: the descriptor is open, and the kernel chooses an unused address.
         let address = unsafe {
-            match libc::posix_fallocate(descriptor, 0, bytes as libc::off_t) {
+            match libc::posix_fallocate(descriptor, offset, bytes as libc::off_t) {
                 0 => libc::mmap(
                     std::ptr::null_mut(),
                     bytes,
                     protection,
                     libc::MAP_SHARED,
                     descriptor,
-                    0,
+                    offset,
                 ),
                 code => return Err(io::Error::from_raw_os_error(code)),
             }

@@ -60,8 +60,8 @@ pub const HALF_CLOSED_POP_MS_MAX: u64 = 1000;
 /// a client that does not wait. Ticks are counted, because a core that was blocked sees a close late.
 pub const GIVE_UP_TICKS_MIN: u64 = 5;
 
-/// The cache lines of each core's part of the pop journal. Each holds four pops, and a pop beyond them is not recorded.
-pub const POP_JOURNAL_BUCKETS: usize = 4096;
+/// A core's part of the pop journal grows by this much, which holds 16,384 pops. It is a multiple of every page size.
+pub const POP_JOURNAL_SEGMENT_BYTES: usize = 256 * 1024;
 
 /// A send ends before the last byte of a pop's reply that lies further ahead than this. Pops in a send count as delivered
 /// after a crash, so this bounds what is lost for a client that has stopped reading.

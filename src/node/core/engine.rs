@@ -661,6 +661,7 @@ impl Engine {
 
     #[inline]
     pub(in crate::node) fn submit(&mut self, mut submission: Submission) {
+        self.outbox.pops.flush_journal();
         submission.plan(self.plan_options(), &mut |script| {
             self.router.confinement.is_confined(&self.catalog, script)
         });

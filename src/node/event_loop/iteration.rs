@@ -124,6 +124,7 @@ impl EventLoop {
         if file_op_done {
             core.engine().on_log_write_done();
         }
+        core.engine().outbox.pops.flush_journal();
         let has_proposed = core.engine().end_iteration();
         if has_proposed || file_op_done {
             is_busy |= let_raft_run(core, has_proposed).await;

@@ -33,6 +33,20 @@ impl Volume {
         }
     }
 
+    /// Mounts an overlay file system, as a container has. Skips the test if this machine cannot.
+    pub fn mount_overlay() -> Option<Volume> {
+        let volume = Volume(tempfile::tempdir().unwrap());
+        volume.run("mkdir lower upper work mount").unwrap();
+        let line = "mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay mount";
+        match volume.run(line) {
+            Ok(()) => Some(volume),
+            Err(reason) => {
+                super::skip(&format!("cannot mount an overlay: {reason}"));
+                None
+            }
+        }
+    }
+
     pub fn path(&self) -> PathBuf {
         self.0.path().join("mount")
     }

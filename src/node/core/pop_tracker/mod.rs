@@ -95,6 +95,12 @@ impl PopTracker {
         }
     }
 
+    /// Call it before the commands that were tracked leave this core.
+    #[inline]
+    pub fn flush_journal(&self) {
+        self.journal.flush();
+    }
+
     /// Starts following a pop or blocking command. It is the last one in `commands`, at offset `start`; a pop gets its
     /// id there.
     #[inline]
@@ -268,6 +274,7 @@ impl PopTracker {
                         .mark((seq, id), is_output.then_some(end), &self.journal);
                 } else {
                     self.journal.remove(id);
+                    self.journal.flush();
                 }
                 if is_output && !client.marks.has_socket {
                     self.settlements.add_delivered(pop, reply_bytes);
@@ -333,6 +340,7 @@ impl PopTracker {
     /// output.
     #[inline]
     pub fn before_flush(&mut self, clients: &mut impl Clients) {
+        self.journal.flush();
         if self.unsent.is_empty() {
             return;
         }
