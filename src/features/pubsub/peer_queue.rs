@@ -185,6 +185,12 @@ impl PeerMessageQueue {
         self.failing_since.is_some()
     }
 
+    /// Whether the node may yet get messages or a gap, if this one keeps running.
+    pub fn is_delivering(&self) -> bool {
+        let reports_gap = matches!(self.rpc_in_flight, Some((PeerRpc::Gap(Some(_)), ..)));
+        !self.is_failing() && (!self.queue.is_empty() || self.gap.is_some() || reports_gap)
+    }
+
     /// The size of the queue, once publishers no longer count it as in flight.
     pub fn backlog_bytes(&self) -> usize {
         usize::from(self.health == PeerHealth::Down) * self.queued_bytes

@@ -129,6 +129,14 @@ impl Relay {
         sizes.max().unwrap_or(0)
     }
 
+    /// Whether messages are on their way to a node that is connected.
+    pub fn is_delivering(&self) -> bool {
+        let peers = self.peers.borrow();
+        peers
+            .values()
+            .any(|peer| peer.queue.borrow().is_delivering())
+    }
+
     /// Sets the nodes of all Raft groups, each as its group, node id and address, so that messages reach the other
     /// groups too.
     pub fn set_group_nodes(&self, nodes: Vec<(u16, u64, NodeAddress)>) {

@@ -114,7 +114,8 @@ impl<F: Frontend> CoreTask<F> {
                 }
                 // Until all cores are drained, their clients may need this core's shard or log.
                 let all_drained = core.cores_with_connections.load(Ordering::SeqCst) == 0;
-                if drained && (all_drained || has_fatal_error || now_ms >= until_ms) {
+                let is_idle = all_drained && !core.engine.is_relaying_messages();
+                if drained && (is_idle || has_fatal_error || now_ms >= until_ms) {
                     return Ok(());
                 }
             } else if unlikely(core.handoff.is_in_progress()) {

@@ -228,6 +228,12 @@ impl Engine {
             .is_none_or(|raft| raft.prepare_shutdown(parker))
     }
 
+    /// Whether other nodes have yet to get messages that were published here.
+    pub fn is_relaying_messages(&self) -> bool {
+        let relay = self.raft.as_ref().and_then(RaftCore::relay);
+        relay.is_some_and(|relay| relay.is_delivering())
+    }
+
     /// Whether work is pending that no wakeup will signal.
     pub fn has_work(&self) -> bool {
         self.outbox.mailbox.mesh.has_messages()

@@ -190,3 +190,28 @@ fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
         assert_ne!(field(&stats, "pubsub_dropped_messages"), Some("0"));
     }
 }
+
+#[test]
+fn a_stopping_node_sends_the_messages_that_it_has_queued_for_a_slow_one() {
+    const COUNT: usize = 3;
+    let mut cluster = Cluster::start_three_nodes(&["--cluster-election-ms", "5000"]);
+    let leader = cluster.leader();
+    let (stopping, slow) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut news = subscribe(cluster.connect(slow), "SUBSCRIBE news");
+    let mut publisher = cluster.connect(stopping);
+    assert_eq!(
+        publisher.call(&["PUBLISH", "news", "0 "]).unwrap(),
+        integer(1)
+    );
+    cluster.pause(slow);
+    for number in 1..COUNT {
+        let receivers = publisher.call(&["PUBLISH", "news", &format!("{number} ")]);
+        assert_eq!(receivers.unwrap(), integer(0));
+    }
+    drop(publisher);
+    cluster.signal(stopping, libc::SIGTERM);
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    cluster.resume(slow);
+    cluster.await_stop(stopping);
+    assert_eq!(read_in_order(&mut news, COUNT), COUNT);
+}
