@@ -457,6 +457,11 @@ impl Catalog {
         settings::format_all(&self.settings)
     }
 
+    /// [`Catalog::settings`] of a cluster that has set none, at the latest cluster version.
+    pub fn latest_default_settings() -> impl Iterator<Item = (&'static str, String)> {
+        Vec::from_iter(settings::format_all(&Settings::at_version(u16::MAX))).into_iter()
+    }
+
     /// The catalog's contribution to replica digests. O(bytes of the catalog) on the first call.
     pub fn digest(&self) -> Digest {
         *self

@@ -1,8 +1,12 @@
 //! Server administration commands, such as `COMMAND`, `CONFIG`, `INFO`, `SAVE` and `SHUTDOWN`.
 
+use std::borrow::Cow;
+
 use crate::base::config::{Config, ConfigChanges, Name};
 use crate::base::metrics;
-use crate::catalog::{CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, version_of_setting};
+use crate::catalog::{
+    Catalog, CatalogChange, Feature, KEYSPACE_EVENTS_SETTING, version_of_setting,
+};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
 use crate::command::acl_replies::config_file_line;
 use crate::command::session::module_list;
@@ -32,13 +36,7 @@ pub(super) const HANDLERS: SessionHandlers = &[
     ("command|getkeysandflags", command_introspection),
     ("command|info", command_introspection),
     ("command|list", command_introspection),
-    ("config|get", |engine, client, request| {
-        // Wait for this connection's earlier `CONFIG SET`.
-        if client.has_ordered_request_in_flight() || client.has_remote_request_in_flight() {
-            return Flow::Retry;
-        }
-        reply_now(client, Ok(configure::get(request.args, &engine.config)))
-    }),
+    ("config|get", config_get),
     ("config|set", config_set),
     ("config|resetstat", |engine, client, request| {
         engine.query_all_cores(
@@ -95,15 +93,15 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
         true => CoreRequest::Report,
         false => CoreRequest::ReportWithoutCommandStats,
     };
-    let counts_all_groups =
-        answers_for_other_groups(engine, client) && metrics::has_keyspace_section(&sections);
-    if counts_all_groups && client.has_ordered_request_in_flight() {
+    let has_key_counts = metrics::has_keyspace_section(&sections);
+    if has_key_counts && client.has_ordered_request_in_flight() {
         return Flow::Retry;
     }
-    let count = CoreRequest::CountKeys {
-        may_wait: sections == ["keyspace"],
-    };
-    let count = counts_all_groups.then_some((engine.layout.raft_core, count));
+    let may_wait = sections == ["keyspace"];
+    let counts_at_leaders = has_key_counts && answers_for_other_groups(engine, client)
+        || may_wait && needs_leaders_key_counts(engine, client);
+    let count = CoreRequest::CountKeys { may_wait };
+    let count = counts_at_leaders.then_some((engine.layout.raft_core, count));
     let survey = Some((engine.layout.raft_core, CoreRequest::Survey));
     let (cores, survey) = match &sections[..] {
         [name] if name == "health" || name == "members" => (0, survey),
@@ -121,6 +119,35 @@ fn info(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     Flow::Continue
 }
 
+/// Whether `INFO keyspace` in a cluster of one group is a read like `DBSIZE`. Otherwise it describes this node's shards,
+/// which may lack a write that another node has acknowledged.
+fn needs_leaders_key_counts(engine: &Engine, client: &Client) -> bool {
+    let catalog = &engine.catalog;
+    !engine.allows_local_reads(client)
+        && engine.has_quorum()
+        && !client.session.is_quorate_tool()
+        && catalog.supports(Feature::OneServerByDefault)
+        && !catalog.is_partitioned()
+        && catalog.eventually_consistent_db_mask() == 0
+        && catalog.incomplete_keys_error().is_none()
+}
+
+/// `CONFIG GET pattern ..`
+fn config_get(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
+    // Wait for this connection's earlier `CONFIG SET`.
+    if client.has_ordered_request_in_flight() || client.has_remote_request_in_flight() {
+        return Flow::Retry;
+    }
+    let mut config = Cow::Borrowed(&engine.config);
+    // A tool gets the cluster's value, because a backup saves it for all nodes.
+    let redirects = engine.admission.redirects() && !client.session.is_quorate_tool();
+    if engine.catalog.exempts_from_cluster_scope(redirects) {
+        let scope = [("keyspace-scope", "group".to_string())];
+        config.to_mut().follow(scope.into_iter());
+    }
+    reply_now(client, Ok(configure::get(request.args, &config)))
+}
+
 /// `CONFIG REWRITE`
 fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     if engine.config.file().is_none() {
@@ -129,12 +156,18 @@ fn config_rewrite(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> F
     }
     let failed = |error| Error::new(format!("ERR Rewriting config file: {error}"));
     let mut config = engine.config.clone();
-    // The catalog cannot hold a setting of a later cluster version, so its line keeps its value.
+    // A line with the default of an earlier cluster version would keep that value after the upgrade.
+    let is_unset = |name: &str| engine.catalog.follows_changing_default(name);
+    let latest = Catalog::latest_default_settings();
+    config.follow(latest.filter(|(name, _)| is_unset(name)));
+    // The catalog lacks such a setting, and cannot hold one of a later cluster version, so its line keeps its value.
     let lines = engine.config.lines_for_all().iter();
-    let later = lines.filter(|(name, _)| {
-        version_of_setting(name) > engine.catalog.version() && name != KEYSPACE_EVENTS_SETTING
+    let unlogged = lines.filter(|(name, _)| {
+        is_unset(name)
+            || version_of_setting(name) > engine.catalog.version()
+                && name != KEYSPACE_EVENTS_SETTING
     });
-    config.follow(later.map(|(name, value)| (name.as_str(), value.clone())));
+    config.follow(unlogged.map(|(name, value)| (name.as_str(), value.clone())));
     // Every start has parsed these lines.
     let inherited = ConfiguredUsers::read(&config.with_only_inherited_users()).unwrap_or_default();
     let own = engine.users.iter().filter(|user| !inherited.define(user));

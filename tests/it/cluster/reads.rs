@@ -124,3 +124,21 @@ fn a_follower_of_five_reads_while_two_other_followers_are_silent() {
     others[1..].iter().for_each(|node| cluster.pause(*node));
     expect_reads_to_follow_writes(&cluster, others[0], reader);
 }
+
+#[test]
+fn info_keyspace_counts_every_earlier_write() {
+    let cluster = start(&[1, 3, 1], &[]);
+    let mut connections = [0, 1, 2].map(|node| cluster.connect(node));
+    assert_eq!(connections[0].run("FLUSHALL"), ok());
+    let has_keys = |info: &Value, count: usize| info.text().contains(&format!("keys={count},"));
+    for count in 1..=180 {
+        assert_eq!(connections[count % 3].run(&format!("SET {count} 1")), ok());
+        let info = connections[count / 3 % 3].run("INFO keyspace");
+        assert!(has_keys(&info, count), "{count}: {info:?}");
+    }
+    for count in 181..=200 {
+        let lines = [&format!("SET {count} 1"), "INFO"];
+        let replies = connections[0].pipeline(&lines).unwrap();
+        assert!(has_keys(&replies[1], count), "{count}");
+    }
+}

@@ -98,6 +98,42 @@ fn config_rewrite_updates_requirepass_when_an_aclfile_is_used() {
 }
 
 #[test]
+fn config_rewrite_saves_a_default_of_an_earlier_cluster_version_only_if_it_is_set() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "cluster-version-max 4\n").unwrap();
+    let server = Server::start_with_config(file.path(), 2);
+    let mut client = server.client();
+    client.expect(&[
+        ("CONFIG GET ordered-pipelines", "[ordered-pipelines no]"),
+        ("CONFIG REWRITE", "OK"),
+    ]);
+    let text = fs::read_to_string(&file).unwrap();
+    assert!(
+        !text.contains("scope") && !text.contains("ordered"),
+        "{text}"
+    );
+    client.expect(&[
+        ("CONFIG SET keyspace-scope group", "OK"),
+        ("CONFIG REWRITE", "OK"),
+    ]);
+    let text = fs::read_to_string(&file).unwrap();
+    assert!(
+        text.contains("keyspace-scope group") && !text.contains("ordered"),
+        "{text}"
+    );
+}
+
+#[test]
+fn config_get_shows_the_scope_of_a_node_that_redirects() {
+    let server = Server::start(&["--follower-mode", "redirect"]);
+    server.client().expect(&[
+        ("CONFIG GET keyspace-scope", "[keyspace-scope group]"),
+        ("CONFIG SET keyspace-scope cluster", "OK"),
+        ("CONFIG GET keyspace-scope", "[keyspace-scope cluster]"),
+    ]);
+}
+
+#[test]
 fn unixsocketgroup_sets_the_group_or_fails_startup() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket").display().to_string();
