@@ -131,6 +131,7 @@ pub(super) fn write_memory(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
         .add("number_of_functions", memory.functions)
         .add("number_of_libraries", memory.libraries)
         .add("mem_not_counted_for_evict", memory.exempt_bytes)
+        .add("mem_deleted_keys", memory.deleted_key_bytes)
         .add("mem_clients_slaves", memory.replicas_bytes)
         .add("active_defrag_running", memory.defrag_percent)
         .add("used_memory_lua", memory.compiled_scripts_bytes)

@@ -138,6 +138,8 @@ pub struct MemoryInfo {
     pub used_bytes_peak: u64,
     /// The part of `used_bytes` that does not count towards `maxmemory`.
     pub exempt_bytes: u64,
+    /// The part of `exempt_bytes` that lists the deleted keys for `WATCH`.
+    pub deleted_key_bytes: u64,
     /// Resident set of the process.
     pub rss_bytes: u64,
     pub system_bytes: u64,

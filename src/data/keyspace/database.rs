@@ -271,6 +271,11 @@ impl Database {
         self.heap_bytes
     }
 
+    /// The memory of the lists of deleted keys, which is no part of [`Database::memory_bytes`].
+    pub fn deleted_key_bytes(&self) -> usize {
+        self.deleted_keys.bytes()
+    }
+
     /// An approximate upper bound on the size of an entry, also of one that is lent to another shard.
     pub fn largest_entry_bytes(&self) -> usize {
         self.largest_entry_bytes

@@ -150,6 +150,10 @@ impl DeletedKeys {
         });
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Copies one pointer per block.
     pub fn snapshot(&self) -> DeletedKeysSnapshot {
         let blocks = (0..).step_by(SLOTS_PER_BLOCK).zip(&self.blocks);

@@ -46,9 +46,18 @@ pub struct StreamApplier<'c, C> {
     batch: Batch,
     last_commit_at: Instant,
     in_transaction: bool,
+    /// How the batch relates to the source's open transaction.
+    transaction_part: TransactionPart,
     /// The source has sent `REPLCONF GETACK`.
     ack_requested: bool,
     warned_drop_reasons: HashSet<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TransactionPart {
+    None,
+    First,
+    Later,
 }
 
 /// Wraps an I/O error as transient, because a reconnect is likely to help.
@@ -75,6 +84,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             batch: Batch::default(),
             last_commit_at: Instant::now(),
             in_transaction: false,
+            transaction_part: TransactionPart::None,
             ack_requested: false,
             warned_drop_reasons: HashSet::new(),
         }
@@ -176,7 +186,9 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             b"ping" => {}
             b"replconf" => self.ack_requested = true,
             b"multi" => self.in_transaction = true,
-            b"exec" => self.in_transaction = false,
+            b"exec" => {
+                (self.in_transaction, self.transaction_part) = (false, TransactionPart::None)
+            }
             b"select" => {
                 let db = words.get(1).and_then(|db| parse_int(db));
                 self.next_position.db = clamp_db_index(db.ok_or("invalid SELECT in the stream")?);
@@ -215,9 +227,23 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
                 && !Feature::SourceFidelity.is_in(self.cluster.version()));
         if is_full && !self.batch.is_empty() {
             self.commit()?;
+            if self.transaction_part == TransactionPart::First {
+                self.count_divided_transaction();
+            }
+        }
+        if self.in_transaction && self.transaction_part == TransactionPart::None {
+            self.transaction_part = TransactionPart::First;
         }
         self.batch.push(command);
         Ok(())
+    }
+
+    #[cold]
+    fn count_divided_transaction(&mut self) {
+        self.transaction_part = TransactionPart::Later;
+        tracing::warn!("a transaction of the source is too large to be applied atomically");
+        self.cluster
+            .update_link_status(&mut |status| status.divided_transactions += 1);
     }
 
     /// Skips and counts an unsupported write, such as a module's command, so that replication can continue.

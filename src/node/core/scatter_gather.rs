@@ -239,6 +239,7 @@ pub struct CoreReport {
     pub dataset_bytes: u64,
     pub expiry_index_bytes: u64,
     pub dirty_key_bytes: u64,
+    pub deleted_key_bytes: u64,
     pub writes_in_flight_bytes: u64,
     pub pubsub_in_flight_bytes: u64,
     pub change_feed_queued_bytes: u64,

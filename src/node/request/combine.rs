@@ -440,6 +440,7 @@ fn add_gauges(snapshot: &mut MetricsSnapshot, report: &CoreReport) {
     memory.dataset_bytes += report.dataset_bytes;
     memory.expiry_index_bytes += report.expiry_index_bytes;
     memory.dirty_key_bytes += report.dirty_key_bytes;
+    memory.deleted_key_bytes += report.deleted_key_bytes;
     memory.writes_in_flight_bytes += report.writes_in_flight_bytes;
     memory.pubsub_in_flight_bytes += report.pubsub_in_flight_bytes;
     // All shards report the same queue.

@@ -143,6 +143,7 @@ impl Engine {
                 report.dataset_bytes += self.memory.database_bytes(db);
                 report.expiry_index_bytes += db.expiry_bytes() as u64;
                 report.dirty_key_bytes += db.dirty_key_bytes() as u64;
+                report.deleted_key_bytes += db.deleted_key_bytes() as u64;
                 let (hits, misses) = db.hits_and_misses();
                 report.metrics.counters.keyspace_hits += hits;
                 report.metrics.counters.keyspace_misses += misses;

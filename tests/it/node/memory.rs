@@ -129,8 +129,8 @@ fn allkeys_lru_keeps_recently_read_keys() {
         );
         eventually("memory is within its limit", || {
             // Allow some slack: each thread buffers up to 32 kB of allocations before it adds them to `used_memory`.
-            let exempt = info_number(&mut client, "mem_not_counted_for_evict");
-            info_number(&mut client, "used_memory") <= limit + exempt + 256 * 1024
+            let deleted_keys = info_number(&mut client, "mem_deleted_keys");
+            info_number(&mut client, "used_memory") <= limit + deleted_keys + 256 * 1024
         });
     });
 }

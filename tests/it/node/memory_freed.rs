@@ -122,7 +122,6 @@ fn an_unconfirmed_pop_does_not_count_towards_maxmemory() {
     }
     assert!(consumer.reply().unwrap().text() == element);
     eventually("the pop to be confirmed", || {
-        // What remains is the record of the key's deletion.
-        memory("mem_not_counted_for_evict") < 16 * 1024
+        memory("mem_not_counted_for_evict") == memory("mem_deleted_keys")
     });
 }

@@ -174,3 +174,26 @@ fn replication_survives_unusual_and_forbidden_commands() {
         client.run("GET last") == bulk("2")
     });
 }
+
+#[test]
+fn a_transaction_that_exceeds_a_log_entry_is_counted() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let server = Server::with_cores(2, &[]);
+    let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
+    assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    let mut source = MockSource::accept(&listener);
+    source.full_sync("one", 100, b"");
+    source.send_commands(&["MULTI", "SET small 1", "SET small 2", "EXEC", "MULTI"]);
+    let mut write = Vec::new();
+    encode(&["SET", "large", &"x".repeat(8 << 20)], &mut write);
+    (0..65).for_each(|_| source.send(&write));
+    source.send_commands(&["SET last 1", "EXEC"]);
+    eventually("the last write is applied", || {
+        client.run("GET last") == bulk("1")
+    });
+    for (name, count) in [("divided", "1"), ("left_out", "0")] {
+        let name = format!("quorate_source_{name}");
+        assert_eq!(replication_field(&mut client, &name), count);
+    }
+}
