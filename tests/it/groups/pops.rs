@@ -28,12 +28,13 @@ fn a_transaction_whose_decider_has_just_failed_ends_with_its_client() {
     let [near, far] = [0, 8192].map(|slot| group_nodes(&cluster, slot)[0]);
     let (mut impatient, mut observer) = (cluster.connect(near), cluster.connect(near));
     assert_eq!(impatient.run("MSET {a}key 0 {b}key 0"), ok());
-    cluster.kill(far);
-    // Nothing has told the node of the failure, so it prepares its own part.
+    // The node prepares its own part, and sends the decision, which the other never reads.
+    cluster.pause(far);
     impatient.send(b"MSET {a}key 1 {b}key 1\r\n").unwrap();
     std::thread::sleep(std::time::Duration::from_secs(2));
     drop(impatient);
-    expect_replies(&mut observer, &[("GET {b}key", "0")]);
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    cluster.kill(far);
     cluster.start(far, &[]);
     expect_replies(&mut observer, &[("MGET {a}key {b}key", "[0 0]")]);
 }
