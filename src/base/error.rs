@@ -121,10 +121,6 @@ impl fmt::Display for ErrorCode {
 /// How the message of [`Unavailable::Poisoned`] starts.
 pub const POISONED_MESSAGE: &str = "the log cannot be written";
 
-/// The text of [`Unavailable::behind_refused_write`].
-pub const BEHIND_REFUSED_WRITE: &str =
-    "TRYAGAIN the command has not run: an earlier write of its connection was refused";
-
 impl Unavailable {
     /// Redirects the client to the node at `address`.
     pub fn moved(slot: u16, address: impl fmt::Display) -> Unavailable {
@@ -133,8 +129,8 @@ impl Unavailable {
 
     /// The error for a write that has waited behind a refused one.
     pub fn behind_refused_write() -> Unavailable {
-        let (code, message) = ErrorCode::split(BEHIND_REFUSED_WRITE).expect("an error code");
-        code.with(message)
+        ErrorCode::TryAgain
+            .with("the command has not run: an earlier write of its connection was refused")
     }
 
     /// Whether the request certainly had no effect, so that it can be retried later or on another node.

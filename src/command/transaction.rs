@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use crate::base::error::BEHIND_REFUSED_WRITE;
 use crate::base::legacy::FIXED_REPLY_COMMAND_ID;
 use crate::catalog::{Catalog, version};
 use crate::command::session::WatchedKey;
@@ -328,11 +327,8 @@ fn acl_user(command: &[u8], catalog: &Catalog) -> Option<Arc<User>> {
 }
 
 fn error_reply<'k>(_: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    Err(match &*String::from_utf8_lossy(args.get(1)) {
-        // Only a constant counts as a refusal (`Error::as_refusal`).
-        BEHIND_REFUSED_WRITE => Error::from_static(BEHIND_REFUSED_WRITE),
-        text => Error::new(text.to_owned()),
-    })
+    let text = String::from_utf8_lossy(args.get(1)).into_owned();
+    Err(Error::new(text))
 }
 
 fn key_version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

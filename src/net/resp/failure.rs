@@ -19,7 +19,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::base::error::{BEHIND_REFUSED_WRITE, ErrorCode, POISONED_MESSAGE, Unavailable};
+use crate::base::error::{ErrorCode, POISONED_MESSAGE, Unavailable};
 
 use super::{Error, Reply, Token, encode_error};
 
@@ -90,9 +90,7 @@ impl Error {
     #[inline]
     pub fn as_refusal(&self) -> Option<Failure> {
         match self.0 {
-            Cow::Borrowed(text) if text.starts_with("LOADING ") || text == BEHIND_REFUSED_WRITE => {
-                Some(Failure::from_text(text))
-            }
+            Cow::Borrowed(text) if text.starts_with("LOADING ") => Some(Failure::from_text(text)),
             _ => None,
         }
     }
