@@ -21,6 +21,7 @@ use crate::shard::connection_order::RequestOrder;
 use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::scope::{answers_for_other_groups, has_cluster_scope, is_cluster_scope};
+use super::write::wakeups::may_wake_waiter;
 
 impl Engine {
     /// Routes a keyspace command by its placement: the slot or Raft group in which it must run.
@@ -34,12 +35,7 @@ impl Engine {
         let Request { spec, args, .. } = request;
         let mut target = placement_in_scope(spec, args, has_cluster_scope(self, client));
         if self.orders_writes(client) {
-            let may_be_stale = self.consistency_of(client) != Consistency::Linearizable;
-            let takes_a_round_trip =
-                spec.writes() || !may_be_stale && !self.runs_in_local_group(target);
-            let in_flight = client.in_flight();
-            client.order.predict_pipeline(takes_a_round_trip, in_flight);
-            match order_in_pipeline(client, (spec, args), target, may_be_stale) {
+            match order_in_pipeline(self, client, (spec, args), target) {
                 RequestOrder::Direct => {}
                 RequestOrder::Chained => target = Placement::SeveralSlots,
                 RequestOrder::Wait => return Flow::Retry,
@@ -330,18 +326,29 @@ pub(super) fn refusal_of_earlier_write(
     client.backlog.refusal().filter(|_| is_ordered)
 }
 
-/// Under `ordered-pipelines`, decides how a command keeps its place. A read that `may_be_stale` waits for no other slot,
+/// Under `ordered-pipelines`, decides how a command keeps its place. A read that may be stale waits for no other slot,
 /// but joins the writes before it rather than wait for them.
 fn order_in_pipeline(
+    engine: &Engine,
     client: &mut Client,
     (spec, args): (&Spec, Args<'_>),
     target: Placement,
-    may_be_stale: bool,
 ) -> RequestOrder {
-    // In a transaction, a command would not block, and a pop could not be undone.
-    let can_chain =
-        matches!(target, Placement::Slot(_)) && !spec.blocks(args) && !spec.flags.has(Flags::POP);
+    // In a transaction, a command would not block, a pop could not be undone, and a later command could take what a
+    // blocked client is due.
+    let can_chain = matches!(target, Placement::Slot(_))
+        && !spec.blocks(args)
+        && !spec.flags.has(Flags::POP)
+        && !may_wake_waiter(
+            &engine.outbox.waited_keys,
+            client,
+            (spec, args),
+            engine.now_ms,
+        );
+    let may_be_stale = engine.consistency_of(client) != Consistency::Linearizable;
+    let takes_a_round_trip = spec.writes() || !may_be_stale && !engine.runs_in_local_group(target);
     let in_flight = client.in_flight();
+    client.order.predict_pipeline(takes_a_round_trip, in_flight);
     if spec.writes() || !may_be_stale {
         return client.order.order_request(target, can_chain, in_flight);
     }

@@ -10,7 +10,7 @@ use super::moves::move_slots;
 use super::scope_transactions::{PATIENT, random_line, three_groups, under_load};
 use super::{await_reply, expect_replies};
 use crate::cluster::refusals::{QUEUEING_NODE, check_write_behind_refusal};
-use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, format_reply};
+use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, eventually, format_reply};
 
 fn start(nodes: usize) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::on_loopback(nodes, PATIENT).with_cores(&[1, 4, 2]);
@@ -232,4 +232,21 @@ fn a_shared_transaction_waits_only_for_its_own_groups_and_drops_only_abandoned_w
     cluster.start(third, &[]);
     assert_eq!(counts(&mut patient), [3, 3, 2, 4, 4]);
     expect_replies(&mut patient, &[("MGET {a}1 {b}1 {c}1", "[2 2 1]")]);
+}
+
+#[test]
+fn a_blocked_client_gets_its_push_from_a_pipeline_over_several_groups() {
+    let (cluster, [first, ..]) = start(3);
+    let (mut producer, mut waiter) = (cluster.connect(first), cluster.connect(first));
+    let signal = ["RPUSH {b}signal go", "DEL {b}signal"];
+    let scattered = ["SET a 1", "SET c 1", "SET a 2", "SET c 2"];
+    for lines in [[&scattered[..], &signal].concat(), signal.to_vec()] {
+        producer.pipeline(&scattered).unwrap();
+        waiter.send(b"BLPOP {b}signal 10\r\n").unwrap();
+        eventually("the client to block", || {
+            cluster.info_field(first, "clients", "blocked_clients") == "1"
+        });
+        producer.pipeline(&lines).unwrap();
+        assert_eq!(format_reply(&waiter.reply().unwrap()), "[{b}signal go]");
+    }
 }

@@ -47,6 +47,18 @@ pub(in crate::node::request) fn must_await_waiters(
     hold_or_record(client, effect)
 }
 
+/// Whether a write may wake a blocked client of this node. It must then take the path on which its reply waits for that.
+pub(in crate::node::request) fn may_wake_waiter(
+    waited: &WaitedKeys,
+    client: &Client,
+    (spec, args): (&Spec, Args<'_>),
+    now_ms: u64,
+) -> bool {
+    spec.writes()
+        && spec.may_unblock_clients()
+        && effect_on_waiters(waited, client, (spec, client.session.db, args), now_ms) != NO_EFFECT
+}
+
 /// Like [`must_await_waiters`], for the client's queued transaction.
 pub(in crate::node::request) fn must_transaction_await_waiters(
     waited: &WaitedKeys,
