@@ -461,20 +461,28 @@ pub fn two_groups(seed: u64) -> Plan {
 
 #[test]
 fn no_request_has_an_unknown_outcome_during_fault_free_moves() {
-    let plan = Plan {
-        duration: Duration::from_secs(10),
-        ..two_groups(env_number("QUORATE_SIM_SEED", 0))
-    };
-    let outcome = plan.run().unwrap_or_else(|reason| panic!("{reason}"));
-    let moves = outcome.moves;
-    let counts = [
-        moves.completed,
-        moves.aborted,
-        moves.moved_back,
-        moves.drained_groups,
-    ];
-    assert!(!counts.contains(&0), "{outcome:?}");
-    assert_eq!(outcome.requests.uncertain, 0, "{outcome:?}");
+    let (first_seed, mut totals) = (env_number("QUORATE_SIM_SEED", 0), [0; 4]);
+    // The operator draws its moves, so one run may lack a kind.
+    for seed in first_seed..first_seed + 5 {
+        let plan = Plan {
+            duration: Duration::from_secs(10),
+            ..two_groups(seed)
+        };
+        let outcome = plan.run().unwrap_or_else(|reason| panic!("{reason}"));
+        assert_eq!(outcome.requests.uncertain, 0, "seed {seed}: {outcome:?}");
+        let moves = outcome.moves;
+        let counts = [
+            moves.completed,
+            moves.aborted,
+            moves.moved_back,
+            moves.drained_groups,
+        ];
+        totals = std::array::from_fn(|kind| totals[kind] + counts[kind]);
+        if !totals.contains(&0) {
+            return;
+        }
+    }
+    panic!("a kind of move has not occurred: {totals:?}");
 }
 
 fn expect_move_bug_detected(bug: Bug, ambush: Option<(SplitFault, MoveAmbush)>, symptoms: &[&str]) {

@@ -294,7 +294,7 @@ fn forced_recovery_restores_a_cluster_that_lost_its_majority() {
 #[test]
 fn a_seed_runs_deterministically() {
     let plans = (1..=seed_count(3)).flat_map(|seed| [Plan::from_seed(seed), swarm::plan(seed)]);
-    for plan in plans.chain([splits::plan(1)]) {
+    for plan in plans.chain([splits::plan(1), crate::moving::two_groups(0)]) {
         assert_eq!(plan.run(), plan.run(), "{}", describe_plan(&plan));
     }
 }

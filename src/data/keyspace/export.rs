@@ -11,7 +11,9 @@
 #[cfg(test)]
 mod tests;
 
-use foldhash::{HashMap, HashSet};
+use std::collections::HashSet;
+
+use foldhash::HashMap;
 
 use crate::base::limits::{
     MOVE_CHANGED_BYTES_MAX, MOVE_CHANGED_BYTES_SOFT, MOVE_STEP_BYTES,
@@ -46,6 +48,7 @@ struct DatabaseExport {
     slots: SlotSet,
     /// The scan position at which the scan continues; `None` once it has ended.
     cursor: Option<u64>,
+    /// Its order is that of the next pass. Unlike foldhash's seed, the simulator controls that of the standard hasher.
     changed: HashSet<Box<[u8]>>,
     changed_bytes: usize,
     /// The changed keys that the current pass has yet to send.
