@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::base::error::Unavailable;
 use crate::base::limits::BATCH_TIMEOUT_MS;
-use crate::command::{Rng, by_name, mutation};
+use crate::command::{ERROR_REPLY_ID, Rng, by_name, mutation};
 use crate::node::order::entry::{self, BatchId, RESERVED_HEADER_BYTES};
 use crate::node::order::forward::{ForwardCall, ForwardCallResult};
 use crate::node::order::read_index::{ReadIndex, ReadRounds};
@@ -73,28 +73,33 @@ struct Model {
     applied_count: usize,
     /// The writes that the follower's shards have.
     applied_writes: BTreeSet<usize>,
+    /// The requests that had been submitted when an earlier write of their connection was refused.
+    behind_refusals: BTreeSet<usize>,
     proxied_count: usize,
 }
 
-fn id_of(command: &[u8]) -> usize {
-    usize::from_le_bytes(
-        mutation::first_argument(command)
-            .unwrap()
-            .try_into()
-            .unwrap(),
-    )
+/// `None` for a fence, and for what stands in for a dropped write.
+fn id_of(command: &[u8]) -> Option<usize> {
+    mutation::parse_header(command).filter(|header| header.id != ERROR_REPLY_ID)?;
+    let id = mutation::first_argument(command).unwrap();
+    Some(usize::from_le_bytes(id.try_into().unwrap()))
 }
 
-/// The ids of the writes in log entries, in order. A fence has no command.
+/// The outcome of a batch that has run with `writes`.
+fn outcome_of(writes: &[u8]) -> Result<(), Unavailable> {
+    match !writes.is_empty() && id_of(writes).is_none() {
+        true => Err(Unavailable::behind_refused_write()),
+        false => Ok(()),
+    }
+}
+
+/// The ids of the writes in log entries, in order.
 fn writes_in(entries: &[Bytes]) -> Vec<usize> {
     let batches = entries.iter().flat_map(|entry| {
         let batches = entry::decode_batches(entry).unwrap().into_iter();
         batches.map(|(_, range)| &entry[range])
     });
-    batches
-        .filter(|batch| !batch.is_empty())
-        .map(id_of)
-        .collect()
+    batches.filter_map(id_of).collect()
 }
 
 impl Model {
@@ -162,7 +167,11 @@ impl Model {
     fn run_on_leader(&mut self, request: &[u8]) -> RemoteReplies {
         let mut replies = Vec::new();
         for command in commands_of_request(request).unwrap() {
-            let request = &mut self.requests[id_of(command)];
+            replies.push(Bytes::from_static(b"+OK\r\n"));
+            let Some(id) = id_of(command) else {
+                continue;
+            };
+            let request = &mut self.requests[id];
             if !request.caller.is_read {
                 let id = BatchId {
                     node: LEADER,
@@ -174,7 +183,6 @@ impl Model {
             } else if request.outcome.is_none() {
                 request.seen = writes_in(&self.log).into_iter().collect();
             }
-            replies.push(Bytes::from_static(b"+OK\r\n"));
         }
         RemoteReplies {
             index: self.log.len() as u64,
@@ -265,20 +273,27 @@ impl Model {
                 Outgoing::Deliver(delivery) => {
                     for batch in &delivery.batches {
                         let commands = &delivery.payload[batch.commands.clone()];
-                        self.applied_writes
-                            .extend((!commands.is_empty()).then(|| id_of(commands)));
+                        self.applied_writes.extend(id_of(commands));
                         if let Some(origin) = &batch.local {
                             self.requests[origin.callers[0].seq as usize].seen =
                                 self.applied_writes.clone();
-                            self.finish(origin, Ok(()));
+                            self.finish(origin, outcome_of(commands));
                         }
                     }
                 }
-                Outgoing::RepliesFromLeader(origin, _) => {
+                Outgoing::RepliesFromLeader(origin, replies) => {
                     self.proxied_count += 1;
-                    self.finish(&origin, Ok(()));
+                    self.finish(&origin, outcome_of(&replies.writes));
                 }
-                Outgoing::FailBatch(origin, reason) => self.finish(&origin, Err(reason)),
+                Outgoing::FailBatch(origin, reason) => {
+                    let failed = origin.callers[0];
+                    if !failed.is_read && reason.had_no_effect() {
+                        let later = failed.seq as usize + 1..self.requests.len();
+                        let is_own = |id: &usize| self.requests[*id].caller.client == failed.client;
+                        self.behind_refusals.extend(later.filter(is_own));
+                    }
+                    self.finish(&origin, Err(reason));
+                }
                 Outgoing::ReleaseReplies(..) => panic!("the model does not use durability `all`"),
             }
         }
@@ -313,6 +328,8 @@ impl Model {
             logged.len(),
             "seed {seed}: a write ran twice"
         );
+        let passed = distinct.intersection(&self.behind_refusals).next();
+        assert_eq!(passed, None, "seed {seed}: a write passed a refused one");
         for client in 0..2 {
             let is_own = |id: &usize| self.requests[*id].caller.client == client;
             let is_done = |id: &usize| self.requests[*id].outcome == Some(Ok(()));
@@ -369,6 +386,7 @@ fn reads_see_exactly_the_earlier_writes_of_their_connection_or_fail() {
             log: Vec::new(),
             applied_count: 0,
             applied_writes: BTreeSet::new(),
+            behind_refusals: BTreeSet::new(),
             proxied_count: 0,
         };
         if seed % 2 == 0 {
