@@ -153,6 +153,13 @@ fn run_in_group(cluster: &Cluster, node: usize, line: &str) -> Option<Value> {
     replies.ok()?.pop()
 }
 
+/// The digest of the keys of the node's own group.
+fn group_digest(cluster: &Cluster, node: usize) -> Value {
+    let digest = run_in_group(cluster, node, "DEBUG DIGEST").unwrap();
+    assert!(!digest.is_error(""), "{digest:?}");
+    digest
+}
+
 fn dbsize(cluster: &Cluster, node: usize) -> i64 {
     run_in_group(cluster, node, "DBSIZE")
         .as_ref()

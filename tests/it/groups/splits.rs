@@ -9,7 +9,7 @@ use quorate::base::limits::PEER_PRECONNECT_MS;
 use super::scope::GROUP_SCOPE;
 use super::{
     HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, await_reply, dbsize, expect_replies,
-    split_command,
+    group_digest, split_command,
 };
 use crate::kit::{
     Cluster, NodeEndpoint, SMALL_LOG_ARGS, TEST_TIMEOUT, Value, command, eventually, format_reply,
@@ -224,8 +224,8 @@ fn a_split_under_load_survives_node_kills() {
         );
         assert_eq!(cluster.raft_field(node, "raft_learners"), "");
         assert_eq!(
-            cluster.try_run(node, "DEBUG DIGEST"),
-            cluster.try_run(node / 3 * 3, "DEBUG DIGEST")
+            group_digest(&cluster, node),
+            group_digest(&cluster, node / 3 * 3)
         );
     }
     assert_eq!(

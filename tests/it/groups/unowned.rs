@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::scope::GROUP_SCOPE;
 use super::{
-    HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, expect_replies, split_command,
+    HIGH_SLOT_TAG, LOW_SLOT_TAG, add_learners, await_groups, expect_replies, group_digest,
+    split_command,
 };
 use crate::kit::{Cluster, SMALL_LOG_ARGS, TEST_TIMEOUT, Value, command, ok};
 
@@ -50,8 +51,8 @@ fn expect_identical_replicas(cluster: &Cluster, nodes: Range<usize>, keys: i64) 
         assert_eq!(await_dbsize(cluster, node, |_| true), keys, "node {node}");
         assert_eq!(cluster.raft_field(node, "raft_digest_alarm"), "0");
         assert_eq!(
-            cluster.try_run(node, "DEBUG DIGEST"),
-            cluster.try_run(nodes.start, "DEBUG DIGEST")
+            group_digest(cluster, node),
+            group_digest(cluster, nodes.start)
         );
     }
 }

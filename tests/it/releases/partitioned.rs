@@ -20,9 +20,9 @@ use crate::kit::{Cluster, eventually, free_port, integer, ok, program};
 /// One key in each group. Nodes 0 to 2 form the first group, and nodes 3 to 5 the second.
 const KEYS: [&str; 2] = ["b", "a"];
 
-/// The log indexes of the first `count` `INCR` events in a node's change feed, starting at log index `from`.
-fn incr_log_indexes(client: &HttpClient, from: u64, count: usize) -> Vec<u64> {
-    let mut events = EventStream::open(client, &format!("/v1/changes?from={from}"));
+/// The log indexes of the first `count` `INCR` events in a node's change feed, which is opened with `query`.
+fn incr_log_indexes(client: &HttpClient, query: &str, count: usize) -> Vec<u64> {
+    let mut events = EventStream::open(client, &format!("/v1/changes?{query}"));
     let next = || Some(events.next());
     let found = std::iter::from_fn(next).filter(|(name, _, data)| {
         assert_eq!(name, "changes", "{data}");
@@ -82,7 +82,7 @@ fn check_ids_change_feeds_and_backups(release: &str) {
     [0, 3]
         .into_iter()
         .for_each(|node| restart(&mut cluster, node));
-    let positions = [0, 3].map(|node| incr_log_indexes(&clients[node], 1, 2));
+    let positions = [0, 3].map(|node| incr_log_indexes(&clients[node], "from=1", 2));
     let [before, after] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     back_up(&cluster, &old, before.path());
 
@@ -99,7 +99,7 @@ fn check_ids_change_feeds_and_backups(release: &str) {
             ["0", "8192"][node / 3]
         );
         let known = &positions[node / 3];
-        let resumed = incr_log_indexes(client, known[0], 8);
+        let resumed = incr_log_indexes(client, &format!("from={}&scope=group", known[0]), 8);
         assert!(
             resumed.starts_with(known) && resumed.is_sorted(),
             "{known:?} {resumed:?}"
