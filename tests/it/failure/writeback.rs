@@ -147,6 +147,13 @@ fn the_fjall_log_keeps_writes_acknowledged_after_a_failed_fsync_and_restart() {
 #[test]
 fn a_failed_checkpoint_leaves_a_directory_that_survives_a_reboot() {
     expect_writes_survive_reboot("segment", |node| {
-        assert_ne!(node.connect().run("SAVE"), ok());
+        // A small checkpoint can land in the blocks that stay writable. This script fits into the preallocated segment,
+        // and stores 2 MB that do not compress.
+        let script = "for key = 1, 32 do local numbers = {} \
+                      for i = 1, 16384 do numbers[i] = struct.pack('i4', math.random(2147483647)) end \
+                      redis.call('SET', 'random' .. key, table.concat(numbers)) end";
+        let mut connection = node.connect();
+        let reply = connection.call(&["EVAL", script, "0"]);
+        assert_ne!(connection.run("SAVE"), ok(), "after {reply:?}");
     });
 }
