@@ -106,11 +106,16 @@ fn the_pause_outlasts_a_stopped_node_an_election_and_a_restart() {
     cluster.kill(leader);
     cluster.start(leader, &[]);
     cluster.await_loaded(leader);
+    let expect_no_change = || {
+        for node in 0..3 {
+            await_reply(&cluster, node, "GET k", "old");
+            assert_eq!(cluster.connect(node).run("DEBUG DIGEST"), digest);
+        }
+    };
+    // The reads make each node apply the pause. Before that, it would send a write and get it refused.
+    expect_no_change();
     let mut writers = Vec::from_iter((0..3).map(|node| held(&cluster, node, "INCR n")));
-    for node in 0..3 {
-        await_reply(&cluster, node, "GET k", "old");
-        assert_eq!(cluster.connect(node).run("DEBUG DIGEST"), digest);
-    }
+    expect_no_change();
     await_reply(&cluster, leader, UNPAUSE.0, "OK");
     (writers.iter_mut()).for_each(|writer| expect_next(writer, &[":"]));
     // The stopped node has held the write, or sent it before it knew of the pause.
