@@ -9,6 +9,7 @@
 
 mod backlog;
 mod blocking;
+mod busy_clients;
 mod connection;
 mod direct_reads;
 mod filter;
@@ -23,6 +24,7 @@ mod view;
 
 pub use backlog::Backlog;
 pub use blocking::{PushesInFlight, WaitHandle};
+pub use busy_clients::BusyClients;
 pub use connection::{Client, Clients, PendingSubscriberCounts};
 pub use filter::ClientFilter;
 pub use reply_marks::{OutputProgress, ReplyMarks};

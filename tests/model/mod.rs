@@ -145,7 +145,7 @@ pub struct History {
     pub may_lack_messages: bool,
     /// `PUBLISH` may have left the subscriber out of its count.
     pub may_miscount_subscribers: bool,
-    /// Demands more than the manual promises: that a command has the permissions of its place in the serial order.
+    /// A command has the permissions of its place in the serial order. That holds unless a node is too slow for its lease.
     pub has_serial_permissions: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Checks that a change of a user holds on every connection once it is acknowledged.
 //!
-//! A node checks permissions when it admits a command, and not at the command's place in the log. So this check is
-//! apart from the serial order. Only that user sends `GETSET`, which the changes allow and deny.
+//! This also holds under faults, when a command that is held up can run after its revocation. So the check is apart
+//! from the serial order. Only that user sends `GETSET`, which the changes allow and deny.
 
 use super::{History, Operation};
 

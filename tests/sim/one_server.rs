@@ -234,7 +234,7 @@ impl Run {
             messages,
             may_lack_messages: has_faults,
             may_miscount_subscribers: has_faults,
-            has_serial_permissions: env_number("QUORATE_SIM_SERIAL_PERMISSIONS", 0) > 0,
+            has_serial_permissions: !has_faults,
         })
     }
 
@@ -381,7 +381,6 @@ fn a_follower_that_lags() {
     expect_seeds_pass(Run::new(Deployment::LaggingFollower), 2);
 }
 
-/// With `QUORATE_SIM_SERIAL_PERMISSIONS=1` this fails: until a change is acknowledged, the nodes can disagree about it.
 #[test]
 fn a_user_changes_beside_a_follower_that_lags() {
     let run = Run {
@@ -510,6 +509,15 @@ fn the_model_detects_a_revoked_permission_that_a_follower_still_grants() {
         Bug::SkipUserSettlement,
         Deployment::LaggingFollower,
         &[Mix::Users; 4],
+    );
+}
+
+#[test]
+fn the_model_detects_nodes_that_disagree_about_a_permission() {
+    expect_bug_detected(
+        Bug::ApplyUnsettledUsers,
+        Deployment::LaggingFollower,
+        &[Mix::Users; 8],
     );
 }
 

@@ -28,3 +28,10 @@ pub const USER_LEASE_ADOPTION_WAIT_MS: u64 = 100;
 
 /// For how long a node tries to reach a group's leader about a change of the users. It is longer than an election.
 pub const USERS_SETTLE_TIMEOUT_MS: u64 = 2500;
+
+/// For how long a core remembers the users that it has replaced. By then every lease on them has ended, also if an
+/// election has come between.
+pub const FORMER_USERS_MS: u64 = 2 * USER_LEASE_MS_AT_GRANTOR;
+
+/// After this many changes, a core has them settled although no request waits for that.
+pub const FORMER_USERS_MAX: usize = 8;

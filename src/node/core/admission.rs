@@ -9,6 +9,7 @@ use crate::base::config::{Config, FollowerMode};
 use crate::catalog::{Catalog, ClusterPause, version};
 use crate::rt::memory;
 
+use super::former_users::FormerUsers;
 use super::oom::OomGuard;
 
 /// The state that requests are checked against before admission.
@@ -30,6 +31,7 @@ pub struct AdmissionState {
     pub has_long_script: bool,
     /// This node has peers, and its lease on the ACL users has ended.
     pub lacks_user_lease: bool,
+    pub former_users: FormerUsers,
     /// The cluster version (the feature level that all members support) is too old for some commands.
     is_cluster_version_outdated: bool,
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
@@ -60,6 +62,7 @@ impl AdmissionState {
             awaits_switch_master: false,
             has_long_script: false,
             lacks_user_lease: false,
+            former_users: FormerUsers::default(),
             // Requests can arrive before this core has the catalog (the replicated state other than keys), which holds
             // the cluster version.
             is_cluster_version_outdated: true,
@@ -102,6 +105,7 @@ impl AdmissionState {
             && !self.awaits_switch_master
             && !self.has_long_script
             && !self.lacks_user_lease
+            && self.former_users.is_empty()
             && !self.is_cluster_version_outdated
             && !self.oom.leader_reports_full()
     }

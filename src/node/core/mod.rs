@@ -12,6 +12,7 @@ pub mod event;
 mod event_recorder;
 pub mod eventual_host;
 mod expiry;
+mod former_users;
 mod freshness;
 pub mod hot_keys;
 pub mod message;

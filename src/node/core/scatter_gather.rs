@@ -13,7 +13,7 @@ use crate::base::config::Name;
 use crate::base::metrics::{
     CommandLogEntry, CommandLogKind, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo,
 };
-use crate::client::{ClientFilter, SourceLinkStatus};
+use crate::client::{BusyClients, ClientFilter, SourceLinkStatus};
 use crate::command::session::Redirect;
 use crate::features::eventual::{self, ReplicaStats};
 use crate::features::pubsub::{ChannelCounts, CountsQuery, PeerResponder, SubscriptionStats};
@@ -45,7 +45,7 @@ pub enum CoreRequest {
     ReportWithoutCommandStats,
     /// The connections that the filter selects, as lines of `CLIENT LIST`.
     ListClients(ClientFilter),
-    /// Close the connections that the filter selects.
+    /// Close the connections that the filter selects, and respond once their requests in flight have run.
     KillClients(ClientFilter),
     /// Apply `CONFIG SET`. Carries its pairs of name and value, and the names of the node-local settings among them.
     Configure(Vec<(String, String)>, Vec<Name>),
@@ -53,7 +53,8 @@ pub enum CoreRequest {
     ChangeAllCores(Box<CoreRequest>),
     /// A no-op. The response shows that the core has processed its earlier messages.
     Barrier,
-    /// Adopt the shard's catalog, and the node's lease on the ACL users.
+    /// Adopt the shard's catalog, and the node's lease on the ACL users. Respond once the requests that were admitted
+    /// under former users have run.
     RefreshUsers,
     /// Raft core: wait until the committed changes of the ACL users hold on every node.
     SettleUsers,
@@ -157,15 +158,24 @@ pub enum ClusterRequest {
     Unpause,
 }
 
-/// An `AdoptCatalog` or a `Drain` that has no response yet.
+/// A request that has no response yet (`request/core_waits.rs`).
 pub struct PendingWait {
     /// The core and the id of the request.
     pub requester: (usize, u64),
-    pub drains: bool,
-    /// The clients that may still have a write in flight, each with the sequence number of its first later reply.
-    pub busy_clients: Vec<(u64, u32)>,
+    pub awaited: Awaited,
     /// On the monotonic clock.
-    pub until_ms: u64,
+    pub since_ms: u64,
+}
+
+pub enum Awaited {
+    /// `AdoptCatalog`
+    Catalog,
+    /// `RefreshUsers`
+    Users,
+    /// `KillClients`
+    KilledClients { count: usize, busy: BusyClients },
+    /// `Drain`
+    Writes(BusyClients),
 }
 
 /// A core's response to a [`CoreRequest`].
@@ -355,6 +365,8 @@ pub enum Continuation {
     Paused,
     /// Release the reply to a change of the ACL users or of a cluster-wide setting.
     UsersSettled,
+    /// Forget the users that this core has replaced, up to the change with this number.
+    FormerUsersSettled(u64),
     /// `WAIT`, `WAITAOF`
     Acks(ReplicaWait),
     /// `BGSAVE`, `BGREWRITEAOF`: reply with the status.

@@ -20,9 +20,9 @@ use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::groups::user_leases::{UsersPosition, lease_clock_ms};
 use crate::node::order::submission::internal_caller;
-use crate::node::request::peer_clients::poll_waits;
+use crate::node::request::core_waits::poll_waits;
 use crate::node::request::scope;
-use crate::node::request::user_lease::settle_user_changes;
+use crate::node::request::user_lease::{remember_former_users, settle_user_changes};
 use crate::node::request::witness::subscribers_refused_by_cluster;
 use crate::shard::{UnblockReason, WaiterId};
 
@@ -257,7 +257,10 @@ impl Engine {
             }
         }
         if is_changed {
-            (self.users, self.are_users_known) = (newest, are_known);
+            let former = std::mem::replace(&mut self.users, newest);
+            if std::mem::replace(&mut self.are_users_known, are_known) {
+                remember_former_users(self, former, clients);
+            }
             self.apply_user_changes_to_clients(clients);
             if self.startup.is_serving {
                 self.apply_users_to_peers();
@@ -289,6 +292,7 @@ impl Engine {
             let Some(client) = clients.client(id) else {
                 continue;
             };
+            self.admission.former_users.busy_clients.add(id, client);
             match self.current_user(id, client) {
                 Some(user) => {
                     client.session.login.update_user(user);

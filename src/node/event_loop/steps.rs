@@ -71,6 +71,7 @@ impl Engine {
     pub fn tick(&mut self) {
         allocator::run_periodic_maintenance();
         self.admission.is_retry_due = true;
+        self.admission.former_users.expire(clock::monotonic_ms());
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample(self.layout.cores);

@@ -15,7 +15,7 @@ use crate::command::{
     rule_options, validate_setuser_rules,
 };
 use crate::data::acl::{
-    DEFAULT_USER_NAME, Password, hash_password_rule, is_valid_user_name, join_selectors,
+    DEFAULT_USER_NAME, Password, Users, hash_password_rule, is_valid_user_name, join_selectors,
 };
 use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 use crate::node::core::engine::Engine;
@@ -24,7 +24,7 @@ use crate::node::core::outbox::AclDenial;
 use super::admit::acl_log_context;
 use super::audit::log_change;
 use super::handlers::SessionHandlers;
-use super::user_lease::{hold_reply_until_settled, require_user_lease};
+use super::user_lease::{hold_reply_until_settled, postpone_if_disputed, require_user_lease};
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("auth", auth),
@@ -121,9 +121,16 @@ pub(super) fn log_in(
     }
     // Hash even for an unknown name, so that timing does not reveal which users exist.
     let password = Password::from_plaintext(password);
-    let user = engine.users.get(name);
-    if let Some(user) = user.filter(|user| user.accepts_password(&password)) {
-        client.session.login.log_in(user.clone(), engine.now_ms);
+    let accepted = |users: &Users| {
+        let user = users.get(name);
+        user.filter(|user| user.accepts_password(&password))
+            .cloned()
+    };
+    if postpone_if_disputed(engine, client, |users, _| accepted(users).is_some()) {
+        return Err(Flow::Retry);
+    }
+    if let Some(user) = accepted(&engine.users) {
+        client.session.login.log_in(user, engine.now_ms);
         return Ok(());
     }
     let denial = AclDenial {

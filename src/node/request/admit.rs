@@ -9,7 +9,8 @@
 //!   timeout.
 //! - During `CLIENT PAUSE`, a request stays in its connection's bounded input buffer, and is retried when the pause
 //!   ends. A transaction that has started executing runs to completion.
-//! - Without a lease on the ACL users, a request waits; see `user_lease`.
+//! - Without a lease on the ACL users, or if a change of them affects it and is not settled yet, a request waits; see
+//!   `user_lease`.
 //! - Until a restore has ended, a command on the data gets `-LOADING`.
 //! - While a script is overdue, a command gets `-BUSY`.
 //! - If memory is full, a command that needs memory is rejected, or waits while memory is being freed.
@@ -37,7 +38,7 @@ use crate::node::core::outbox::AclDenial;
 
 use super::dispatch::runs_on_eventually_consistent_db;
 use super::sentinel::{Redirect, RedirectPolicy, must_await_switch_master};
-use super::user_lease::check_user_lease;
+use super::user_lease::{check_user_lease, must_await_settlement};
 use super::witness::{CLUSTER_USERS_UNKNOWN, WitnessAccess, witness_access};
 
 /// Minimum interval between warnings about HTTP requests, as in Redis.
@@ -68,11 +69,14 @@ impl Engine {
                 client.script.on_request_held(self.now_ms);
                 Err(Flow::Retry)
             }
+            Ok(spec)
+                if client.session.login.is_unrestricted() && self.admission.is_unrestricted() =>
+            {
+                Ok(spec)
+            }
+            Ok(spec) if must_await_settlement(self, client, spec, args) => Err(Flow::Retry),
             Ok(spec) if client.session.login.is_unrestricted() => {
-                match self.admission.is_unrestricted() {
-                    true => Ok(spec),
-                    false => self.admit_slow_path(client, spec, args),
-                }
+                self.admit_slow_path(client, spec, args)
             }
             Ok(spec) => match self.check_access(client, spec, args) {
                 Some(error) => Err(self.deny_access(client, error)),

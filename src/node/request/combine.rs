@@ -63,6 +63,10 @@ impl Engine {
         if let Continuation::UsersRefreshed(done) = &gather.continuation {
             return done.close_channel();
         }
+        if let Continuation::FormerUsersSettled(change) = gather.continuation {
+            // A failure ends the wait too: the change's own client is told that it is unconfirmed.
+            return self.admission.former_users.on_settled(change);
+        }
         if let Continuation::AllCoresChanged(core, request_id) = gather.continuation {
             // All cores give the same response.
             let response = gather.responses.swap_remove(0);

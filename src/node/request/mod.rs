@@ -19,6 +19,7 @@ mod blocking;
 mod client;
 mod cluster;
 mod combine;
+pub(super) mod core_waits;
 mod debug;
 mod diagnose;
 pub mod dispatch;

@@ -36,7 +36,9 @@ pub(super) fn run_once(
     if spec.name == "exec" {
         return engine.refuse(client, super::transaction::EXEC_WITHOUT_MULTI);
     }
-    if engine.postpone_until_catalog_known(client) {
+    if engine.postpone_until_catalog_known(client)
+        || super::user_lease::must_await_settlement(engine, client, spec, args)
+    {
         return Flow::Retry;
     }
     if let Some(error) = engine.check_access(client, spec, args) {

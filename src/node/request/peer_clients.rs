@@ -2,12 +2,10 @@
 
 use futures::channel::mpsc::UnboundedSender;
 
-use crate::base::clock;
-use crate::base::limits::{NODE_CATCH_UP_MS, PAUSE_DRAIN_MS};
-use crate::client::{Client, Clients, Flow, INTERNAL_CLIENT};
+use crate::client::{Client, Flow, INTERNAL_CLIENT};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{
-    ClusterRequest, Continuation, CoreRequest, CoreResponse, Gather, PendingWait, to_each_core,
+    ClusterRequest, Continuation, CoreRequest, CoreResponse, Gather, to_each_core,
 };
 use crate::node::groups::clients::{CoreQuery, NodeAnswer, NodeQuery};
 use crate::node::groups::no_peer_port;
@@ -112,58 +110,4 @@ pub(super) fn answer_task(gather: &mut Gather) -> bool {
     // The task may have timed out.
     let _ = sender.unbounded_send(answer);
     true
-}
-
-/// Starts `AdoptCatalog`, or with `drains` a `Drain`.
-pub(super) fn start_wait(
-    engine: &mut Engine,
-    requester: (usize, u64),
-    drains: bool,
-    clients: &mut impl Clients,
-) {
-    let (mut ids, mut timeout_ms) = (Vec::new(), NODE_CATCH_UP_MS);
-    if drains {
-        clients.for_each(&mut |view| ids.push(view.id));
-        timeout_ms = PAUSE_DRAIN_MS;
-    }
-    let with_seq = |id| Some((id, clients.client(id)?.next_reply_seq()));
-    let busy_clients = ids.into_iter().filter_map(with_seq).collect();
-    engine.scatter_gather.waits.push(PendingWait {
-        requester,
-        drains,
-        busy_clients,
-        until_ms: clock::monotonic_ms() + timeout_ms,
-    });
-}
-
-/// Answers the requests of [`start_wait`] that are done. Call it after the core has adopted its shard's catalog.
-#[cold]
-pub(in crate::node) fn poll_waits(engine: &mut Engine, clients: &mut impl Clients) {
-    for mut wait in std::mem::take(&mut engine.scatter_gather.waits) {
-        wait.busy_clients.retain(|(id, seq)| {
-            clients
-                .client(*id)
-                .is_some_and(|one| may_be_writing(one, *seq))
-        });
-        let has_writes = wait.drains
-            && (engine.writes.has_writes()
-                || (engine.raft.as_ref()).is_some_and(|raft| raft.sequencer.has_queued_writes()));
-        // A single node logs no freeze that would stop a late write.
-        let must_wait = has_writes && !engine.has_other_nodes();
-        let is_busy = has_writes || !wait.busy_clients.is_empty() || engine.has_apply_backlog();
-        if must_wait || is_busy && clock::monotonic_ms() < wait.until_ms {
-            engine.scatter_gather.waits.push(wait);
-        } else {
-            let (core, id) = wait.requester;
-            engine.outbox.respond(core, id, CoreResponse::Done(Ok(())));
-        }
-    }
-}
-
-/// Whether a request from before the reply `seq` may still write. A blocked client is not retried during a pause. A
-/// provisional script that runs again may get `seq` itself.
-fn may_be_writing(client: &Client, seq: u32) -> bool {
-    let (in_flight, blocked) = (client.in_flight(), client.blocking.wait().is_some());
-    let has_passed = in_flight.oldest_seq.wrapping_sub(seq).cast_signed() > 1;
-    !has_passed && (in_flight.ordered > u32::from(blocked) || client.script.is_pending())
 }

@@ -9,18 +9,21 @@ use crate::base::clock;
 use crate::base::config::{Logging, Name};
 use crate::base::limits::UNBLOCK_WAIT_MS_MAX;
 use crate::catalog::KEYSPACE_EVENTS_SETTING;
-use crate::client::{Clients, INTERNAL_CLIENT};
+use crate::client::{BusyClients, Clients, INTERNAL_CLIENT};
 use crate::data::keyspace::Database;
 use crate::features::pubsub::ChannelCounts;
 use crate::node::core::engine::{DefaultGuarantees, Engine, PendingUnblock};
-use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, to_each_core};
+use crate::node::core::scatter_gather::{
+    Awaited, Continuation, CoreRequest, CoreResponse, to_each_core,
+};
 use crate::node::core::slot_scan::SlotScan;
 use crate::rt;
 use crate::shard::UnblockReason;
 
 use super::cluster::{clear_alarm, spawn_cluster_change, spawn_diff, spawn_move_command};
+use super::core_waits::{all_busy_clients, start_wait};
 use super::health::spawn_survey;
-use super::peer_clients::{spawn_cluster_request, start_wait};
+use super::peer_clients::spawn_cluster_request;
 use super::user_lease::spawn_settlement;
 use super::waiting::run_unblock;
 use super::{save, scope, script, sentinel};
@@ -70,6 +73,7 @@ impl Engine {
         ) {
             self.log_in_certified_clients(clients);
         }
+        let requester = (origin_core, request_id);
         let response = match request {
             CoreRequest::Report => CoreResponse::Report(Box::new(self.build_report(clients))),
             CoreRequest::ReportWithoutCommandStats => {
@@ -93,7 +97,11 @@ impl Engine {
                         ids.push(view.id);
                     }
                 });
+                let mut busy = BusyClients::default();
                 for id in &ids {
+                    if let Some(client) = clients.client(*id) {
+                        busy.add(*id, client);
+                    }
                     clients.kill(*id);
                     // If the client is in a blocking command such as `BLPOP`, cancel that now, so that no element is
                     // popped for it after `CLIENT KILL` has replied.
@@ -101,7 +109,8 @@ impl Engine {
                         self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
                     }
                 }
-                CoreResponse::Count(ids.len())
+                let count = ids.len();
+                return start_wait(self, requester, Awaited::KilledClients { count, busy });
             }
             CoreRequest::Configure(pairs, names) => {
                 self.configure(&pairs, &names);
@@ -121,10 +130,11 @@ impl Engine {
                 self.purge_memory();
                 CoreResponse::Done(Ok(()))
             }
-            CoreRequest::Barrier | CoreRequest::RefreshUsers => CoreResponse::Done(Ok(())),
-            CoreRequest::AdoptCatalog | CoreRequest::Drain => {
-                let drains = matches!(request, CoreRequest::Drain);
-                return start_wait(self, (origin_core, request_id), drains, clients);
+            CoreRequest::Barrier => CoreResponse::Done(Ok(())),
+            CoreRequest::RefreshUsers => return start_wait(self, requester, Awaited::Users),
+            CoreRequest::AdoptCatalog => return start_wait(self, requester, Awaited::Catalog),
+            CoreRequest::Drain => {
+                return start_wait(self, requester, Awaited::Writes(all_busy_clients(clients)));
             }
             CoreRequest::Invalidate(batch) => {
                 CoreResponse::Undelivered(self.outbox.tracking.deliver_from_peer(&batch, clients))
@@ -137,7 +147,7 @@ impl Engine {
                 let unblock = PendingUnblock {
                     session,
                     with_error,
-                    requester: (origin_core, request_id),
+                    requester,
                     until_ms: clock::monotonic_ms() + UNBLOCK_WAIT_MS_MAX,
                 };
                 return run_unblock(self, unblock, clients);

@@ -4,10 +4,21 @@
 //! A request that needs a quorum waits as it would for a leader, and gets the same error. It must not be queued
 //! meanwhile, because it would run when the node is back, whatever has become of its user. An in-process call without
 //! a user needs no lease.
+//!
+//! A request also waits while the cores or nodes could disagree about it (`core/former_users.rs`).
 
+use std::sync::Arc;
+
+use crate::base::clock;
 use crate::base::error::Unavailable;
-use crate::client::{Client, Clients, Flow};
-use crate::command::{Route, Spec, decode_queued_command, placement_in_scope};
+use crate::base::hint::unlikely;
+use crate::base::limits::FORMER_USERS_MS;
+use crate::client::{Client, Clients, Flow, INTERNAL_CLIENT};
+use crate::command::session::Login;
+use crate::command::{
+    Flags, Group, Route, Spec, check_permission, decode_queued_command, placement_in_scope,
+};
+use crate::data::acl::{Selector, User, Users};
 use crate::net::resp::Args;
 use crate::node::core::engine::{Engine, PendingUserChange};
 use crate::node::core::scatter_gather::{
@@ -91,11 +102,14 @@ fn judge_by_user_lease(engine: &Engine, client: &mut Client, need: LeaseNeed) ->
     if !engine.admission.lacks_user_lease || client.session.login.is_internal() {
         return LeaseVerdict::Run;
     }
-    let waited = client.postponed_since.map(|since| since.elapsed());
-    let waited_ms = waited.unwrap_or_default().as_millis() as u64;
     engine
         .user_lease
-        .judge(need, waited_ms, client.backlog.is_overdue())
+        .judge(need, waited_ms(client), client.backlog.is_overdue())
+}
+
+fn waited_ms(client: &Client) -> u64 {
+    let waited = client.postponed_since.map(|since| since.elapsed());
+    waited.unwrap_or_default().as_millis() as u64
 }
 
 fn enforce(engine: &mut Engine, client: &mut Client, verdict: LeaseVerdict) -> Result<(), Flow> {
@@ -112,7 +126,110 @@ fn enforce(engine: &mut Engine, client: &mut Client, verdict: LeaseVerdict) -> R
     }
 }
 
-/// Makes the reply to the connection's next write, a change of the users or else of settings, wait for the other nodes.
+/// Part of admission, before the permissions are checked. Postpones the request if it returns true.
+#[inline]
+pub(super) fn must_await_settlement(
+    engine: &mut Engine,
+    client: &mut Client,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> bool {
+    if !unlikely(!engine.admission.former_users.is_empty()) {
+        return false;
+    }
+    // The commands within a script or a transaction are checked later, so any change of the rules may concern them.
+    let has_commands = spec.group == Group::Scripting || spec.name == "exec";
+    postpone_if_disputed(engine, client, |users, login| {
+        let user = user_of(users, login)?;
+        let is_permitted = match login.needs_auth(user) && login.certified_user(users).is_none() {
+            true => spec.flags.has(Flags::NO_AUTH),
+            false => check_permission(user, spec, args).is_ok(),
+        };
+        let rules = || Vec::from_iter(user.selectors().iter().map(Selector::rules));
+        Some((is_permitted, has_commands.then(rules)))
+    })
+}
+
+/// The user that a connection has among `users`, or gets with its first request.
+fn user_of<'u>(users: &'u Users, login: &Login) -> Option<&'u Arc<User>> {
+    match login.user() {
+        Some(user) => users.get(user.name()),
+        None => login.certified_user(users).or(Some(users.default_user())),
+    }
+}
+
+/// Postpones a request until the last change of the users is settled, if its `verdict` differs under the former ones.
+/// Returns whether it has.
+#[cold]
+pub(super) fn postpone_if_disputed<V: PartialEq>(
+    engine: &mut Engine,
+    client: &mut Client,
+    verdict: impl Fn(&Users, &Login) -> V,
+) -> bool {
+    #[cfg(feature = "sim")]
+    if rt::sim::has_bug(rt::sim::Bug::ApplyUnsettledUsers) {
+        return false;
+    }
+    let session = &client.session;
+    // The timeout keeps a series of changes from starving the request.
+    if session.login.is_internal()
+        || session.is_exec_in_progress()
+        || waited_ms(client) >= FORMER_USERS_MS
+    {
+        return false;
+    }
+    let current = verdict(&engine.users, &session.login);
+    let differs = |former| verdict(former, &session.login) != current;
+    let is_disputed = engine.admission.former_users.iter().any(differs);
+    if is_disputed {
+        client.is_postponed = true;
+        settle_former_users(engine);
+    }
+    is_disputed
+}
+
+/// Called when the core has replaced the `former` users, before it updates its clients.
+pub(in crate::node) fn remember_former_users(
+    engine: &mut Engine,
+    former: Arc<Users>,
+    clients: &mut impl Clients,
+) {
+    // A witness's users are its own.
+    if !engine.startup.is_serving || engine.admission.is_witness() {
+        return;
+    }
+    let former_users = &mut engine.admission.former_users;
+    former_users.busy_clients.poll(clients);
+    former_users.push(former, clock::monotonic_ms());
+    if former_users.is_full() {
+        settle_former_users(engine);
+    }
+}
+
+fn settle_former_users(engine: &mut Engine) {
+    if let Some(change) = engine.admission.former_users.start_settlement() {
+        let (request, then) = (
+            settlement_request(engine),
+            Continuation::FormerUsersSettled(change),
+        );
+        ask_raft_core(engine, (INTERNAL_CLIENT, 0), then, request);
+    }
+}
+
+/// A request to the Raft core that is answered once the committed changes of the users are settled.
+fn settlement_request(engine: &Engine) -> CoreRequest {
+    match engine.has_other_nodes() {
+        true => CoreRequest::SettleUsers,
+        false => CoreRequest::ChangeAllCores(CoreRequest::RefreshUsers.into()),
+    }
+}
+
+fn ask_raft_core(engine: &mut Engine, to: (u64, u32), then: Continuation, request: CoreRequest) {
+    let request = [(engine.layout.raft_core, request)];
+    (engine.scatter_gather).scatter(&mut engine.outbox.mailbox, to, then, request);
+}
+
+/// Makes the reply to the connection's next write, a change of the users or else of settings, wait until it is in effect.
 pub(super) fn hold_reply_until_settled(
     engine: &mut Engine,
     client: &mut Client,
@@ -123,7 +240,7 @@ pub(super) fn hold_reply_until_settled(
     if rt::sim::has_bug(rt::sim::Bug::SkipUserSettlement) {
         return;
     }
-    if engine.has_other_nodes() {
+    if is_of_users || engine.has_other_nodes() {
         let gate = client.reserve_remote_reply();
         let change = PendingUserChange {
             id,
@@ -147,14 +264,10 @@ pub(in crate::node) fn settle_user_changes(engine: &mut Engine, clients: &mut im
             Some(false) => client.complete(gate, false, &mut |_| {}),
             Some(true) => {
                 let request = match change.is_of_users {
-                    true => CoreRequest::SettleUsers,
+                    true => settlement_request(engine),
                     false => CoreRequest::AllNodes(ClusterRequest::CatchUp),
                 };
-                let request = [(engine.layout.raft_core, request)];
-                let (mailbox, then) = (&mut engine.outbox.mailbox, Continuation::UsersSettled);
-                engine
-                    .scatter_gather
-                    .scatter(mailbox, (id, gate), then, request);
+                ask_raft_core(engine, (id, gate), Continuation::UsersSettled, request);
             }
         }
     }

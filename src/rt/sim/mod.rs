@@ -190,6 +190,8 @@ pub enum Bug {
     WatchWholeSlot,
     /// A change of the users is acknowledged before the other nodes have adopted it.
     SkipUserSettlement,
+    /// A core judges requests by changed users while another still uses the former ones.
+    ApplyUnsettledUsers,
 }
 
 /// All state of one simulation.

@@ -216,7 +216,11 @@ impl Grantor {
         // Every later lease has the change, also one from a later leader.
         let required = self.edition.borrow().number;
         let mut awaited = BTreeMap::new();
-        if !self.node.group().status().is_single_node {
+        if self.node.group().status().is_single_node {
+            // It holds no lease.
+            let mut refresh = Refresh::start(&self.output, RefreshedCores::All);
+            self.node.unless_stopped(refresh.wait()).await?;
+        } else {
             let members = self.node.rpc().members().into_iter();
             awaited.extend(members.map(|(id, _)| (id, inherited_end_ms)));
         }

@@ -3,8 +3,8 @@
 //! A node checks permissions against its own copy of the users, which may lag behind the log. So it holds a *lease* on
 //! that copy, and renews it by a long poll of a leader, which sends the users whenever they differ (`holder`). The reply
 //! to a change of the users waits until each group's leader has *settled* it: every node with a lease has adopted the
-//! change, or its lease has ended (`grantor`, `settle`). Without a lease, a node holds back the requests that need a
-//! quorum (`request/user_lease.rs`).
+//! change and run the requests that it had admitted before, or its lease has ended (`grantor`, `settle`). Without a
+//! lease, a node holds back the requests that need a quorum (`request/user_lease.rs`).
 //!
 //! Invariants
 //! - A leader grants a lease only after a quorum has confirmed it, and after it has applied all that earlier leaders

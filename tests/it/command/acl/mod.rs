@@ -13,6 +13,7 @@
 
 mod cluster;
 mod files;
+mod in_flight;
 mod logins;
 mod restarts;
 mod revocation;

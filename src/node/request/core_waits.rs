@@ -1,0 +1,76 @@
+//! The requests to a core that are answered only once it has caught up with the log, or once the requests of some of
+//! its clients have run. Each has a timeout, because those may wait for a quorum.
+
+use crate::base::clock;
+use crate::base::limits::{KILL_DRAIN_MS, NODE_CATCH_UP_MS, PAUSE_DRAIN_MS, USER_LEASE_MS};
+use crate::client::{BusyClients, Clients};
+use crate::node::core::engine::Engine;
+use crate::node::core::scatter_gather::{Awaited, CoreResponse, PendingWait};
+
+pub(super) fn start_wait(engine: &mut Engine, requester: (usize, u64), awaited: Awaited) {
+    engine.scatter_gather.waits.push(PendingWait {
+        requester,
+        awaited,
+        since_ms: clock::monotonic_ms(),
+    });
+}
+
+/// The requests that the clients of this core have in flight.
+pub(super) fn all_busy_clients(clients: &mut impl Clients) -> BusyClients {
+    let (mut ids, mut busy) = (Vec::new(), BusyClients::default());
+    clients.for_each(&mut |view| ids.push(view.id));
+    for id in ids {
+        if let Some(client) = clients.client(id) {
+            busy.add(id, client);
+        }
+    }
+    busy
+}
+
+/// Answers the requests of [`start_wait`] that are done. Call it after the core has adopted its shard's catalog.
+#[cold]
+pub(in crate::node) fn poll_waits(engine: &mut Engine, clients: &mut impl Clients) {
+    for mut wait in std::mem::take(&mut engine.scatter_gather.waits) {
+        let waited_ms = clock::monotonic_ms() - wait.since_ms;
+        if must_wait(engine, &mut wait.awaited, waited_ms, clients) {
+            engine.scatter_gather.waits.push(wait);
+            continue;
+        }
+        let response = match wait.awaited {
+            Awaited::KilledClients { count, busy } => {
+                for (id, end_seq) in busy.iter() {
+                    engine.abandon_requests(id, end_seq);
+                }
+                CoreResponse::Count(count)
+            }
+            _ => CoreResponse::Done(Ok(())),
+        };
+        let (core, id) = wait.requester;
+        engine.outbox.respond(core, id, response);
+    }
+}
+
+fn must_wait(
+    engine: &mut Engine,
+    awaited: &mut Awaited,
+    waited_ms: u64,
+    clients: &mut impl Clients,
+) -> bool {
+    let is_catching_up = engine.has_apply_backlog() && waited_ms < NODE_CATCH_UP_MS;
+    match awaited {
+        Awaited::Catalog => is_catching_up,
+        Awaited::Users => {
+            // A node with peers has the users from its lease.
+            let is_busy = engine.admission.former_users.busy_clients.poll(clients);
+            is_catching_up && !engine.status.has_peers() || is_busy && waited_ms < USER_LEASE_MS
+        }
+        Awaited::KilledClients { busy, .. } => busy.poll(clients) && waited_ms < KILL_DRAIN_MS,
+        Awaited::Writes(busy) => {
+            let has_writes = engine.writes.has_writes()
+                || (engine.raft.as_ref()).is_some_and(|raft| raft.sequencer.has_queued_writes());
+            let is_busy = busy.poll(clients) || has_writes || engine.has_apply_backlog();
+            // A single node logs no freeze that would stop a late write.
+            has_writes && !engine.has_other_nodes() || is_busy && waited_ms < PAUSE_DRAIN_MS
+        }
+    }
+}
