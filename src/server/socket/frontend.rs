@@ -224,7 +224,7 @@ impl Frontend for Connections {
 
     fn flush(&mut self, ring: &Ring, now_ms: u64) {
         let mut dirty = std::mem::take(&mut self.dirty);
-        let output_limits = self.limits.output;
+        let (output_limits, is_paused) = (self.limits.output, self.is_paused);
         for &id in &dirty {
             let Some(mut connection) = self.get(id) else {
                 continue;
@@ -233,6 +233,10 @@ impl Frontend for Connections {
             connection.update_permit();
             if connection.client.was_unblocked_by_replicaof {
                 connection.close_after_replies();
+            }
+            // The client may have closed before its command blocked, and nothing resumes it while it waits.
+            if connection.awaits_unblock && connection.peer_closed {
+                connection.on_eof(is_paused);
             }
             let is_unblocked =
                 connection.awaits_unblock && !connection.client.blocking.is_in_flight();

@@ -80,6 +80,26 @@ fn client_unblock_ends_a_blocking_command_with_nil_or_an_error() {
 }
 
 #[test]
+fn a_client_that_closes_before_it_blocks_is_freed_with_the_rest_of_its_pipeline() {
+    for_each_core_count(|server| {
+        let mut control = server.client();
+        control.run("XGROUP CREATE s g $ MKSTREAM");
+        for line in [
+            "BLPOP q 0",
+            "BLMOVE q other LEFT LEFT 0",
+            "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
+        ] {
+            let mut gone = server.client();
+            gone.send(format!("{line}\r\nINCR never\r\n"));
+            gone.shutdown_write();
+            gone.expect_close();
+        }
+        await_blocked(&mut control, 0);
+        assert_eq!(control.run("EXISTS never"), integer(0));
+    });
+}
+
+#[test]
 fn a_disconnected_or_killed_waiter_is_not_served() {
     for_each_core_count(|server| {
         let mut control = server.client();
