@@ -34,7 +34,7 @@ use super::blocking::{BlockingState, WaitHandle};
 use super::direct_reads::DirectReads;
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
-use super::reply_marks::{OutputProgress, ReplyMarks};
+use super::reply_marks::{AnsweredPop, OutputProgress, ReplyMarks};
 use super::request::{Flow, is_seq_before};
 use super::script_attempt::ScriptAttempt;
 use super::source_link::SourceLinkStatus;
@@ -81,6 +81,12 @@ pub trait Clients {
     fn output_progress(&mut self, id: u64) -> OutputProgress {
         let open = |client: &mut Client| OutputProgress::Open(Some(client.oldest_seq));
         self.client(id).map_or(OutputProgress::Dropped, open)
+    }
+
+    /// Offers the front end a pop whose reply `seq` leaves with the coming flush. Returns whether it will settle that pop
+    /// itself, once it knows whether the reply has arrived.
+    fn take_over_pop(&mut self, _id: u64, _seq: u32, _pop: AnsweredPop) -> bool {
+        false
     }
 
     /// Sets the ACL user as which new connections are initially authenticated. `None` until the node has loaded its

@@ -21,10 +21,21 @@ pub enum OutputProgress {
     Dropped,
 }
 
+/// A pop whose reply holds elements.
+#[derive(Debug, Clone, Copy)]
+pub struct AnsweredPop {
+    pub id: u64,
+    /// The slot of the key that they are from.
+    pub slot: u16,
+    pub reply_bytes: usize,
+}
+
 #[derive(Default)]
 pub struct ReplyMarks {
     /// The client's replies go to a socket. Only then are they marked.
     pub has_socket: bool,
+    /// The connection has ever had a reply with popped elements.
+    pub has_popped: bool,
     /// The position up to which the transport has taken the output.
     taken: u64,
     /// Allocated for a connection's first pop.
@@ -56,6 +67,7 @@ impl ReplyMarks {
     /// Marks the reply `seq`, which ends at `end` if it is in the output.
     #[inline]
     pub fn mark(&mut self, (seq, pop_id): (u32, u64), end: Option<u64>, journal: &PopJournal) {
+        self.has_popped = true;
         let unsent = self.unsent.get_or_insert_with(|| {
             Box::new(UnsentMarks {
                 journal: journal.clone(),

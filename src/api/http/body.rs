@@ -7,11 +7,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Buf, Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{self, HeaderMap};
 
 use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_BODY_TIMEOUT_S};
 use crate::base::error::Unavailable;
+use crate::server::inprocess::PopTicket;
 
 use super::connections::RequestGuard;
 use super::response::HttpError;
@@ -23,6 +24,31 @@ pub struct ResponseBody {
     /// Counts against the memory budget until the body is sent.
     _reservation: Option<BodyReservation>,
     _request_guard: Option<RequestGuard>,
+    /// They go with the last chunk.
+    pops: Vec<PopTicket>,
+}
+
+/// A part of a response body. It accepts its pops once hyper has written all of it.
+pub struct Chunk {
+    bytes: Bytes,
+    pops: Vec<PopTicket>,
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+        if self.bytes.is_empty() {
+            self.pops.drain(..).for_each(PopTicket::accept);
+        }
+    }
 }
 
 enum Content {
@@ -49,6 +75,11 @@ impl ResponseBody {
             _reservation: Some(reservation),
             ..bytes.into()
         })
+    }
+
+    /// For a buffered body that holds popped elements.
+    pub fn with_pops(self, pops: Vec<PopTicket>) -> ResponseBody {
+        ResponseBody { pops, ..self }
     }
 
     /// Holds the guard until the body is sent, so that the connection is not evicted as idle meanwhile.
@@ -81,6 +112,7 @@ impl From<Content> for ResponseBody {
             content,
             _reservation: None,
             _request_guard: None,
+            pops: Vec::new(),
         }
     }
 }
@@ -104,13 +136,13 @@ impl From<ChunkSource> for ResponseBody {
 }
 
 impl Body for ResponseBody {
-    type Data = Bytes;
+    type Data = Chunk;
     type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
+    ) -> Poll<Option<Result<Frame<Chunk>, !>>> {
         let next = match &mut self.content {
             // Hand the body to hyper in chunks. It then keeps this value, and with it the memory reservation, while a
             // client does not read.
@@ -120,7 +152,11 @@ impl Body for ResponseBody {
             }
             Content::Streamed(next) => next(context),
         };
-        next.map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+        let pops = match self.is_end_stream() {
+            true => std::mem::take(&mut self.pops),
+            false => Vec::new(),
+        };
+        next.map(|bytes| bytes.map(|bytes| Ok(Frame::data(Chunk { bytes, pops }))))
     }
 
     fn is_end_stream(&self) -> bool {

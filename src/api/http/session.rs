@@ -1,5 +1,7 @@
 //! The in-process session that executes the commands of one HTTP request, authenticated as an ACL user.
 
+use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -11,6 +13,7 @@ use futures::future::join_all;
 use crate::api::embed::{Call, Error, Reply, Session};
 use crate::base::error::ErrorCode;
 use crate::data::acl::{DEFAULT_USER_NAME, Password, Permission, User};
+use crate::server::inprocess::PopTicket;
 
 use super::auth::{ClaimedIdentity, Credentials};
 use super::idempotency::{IdempotencyKey, RECEIPT_TTL};
@@ -28,6 +31,23 @@ pub struct HttpSession<'s> {
     address: SocketAddr,
     /// The user name and password. `None` means the default user, which may still require a password.
     credentials: Option<[Vec<u8>; 2]>,
+}
+
+/// The pops whose elements a response will hold. They go back unless all of it is written to the client's socket.
+#[derive(Default)]
+pub struct ResponsePops(RefCell<Vec<PopTicket>>);
+
+impl ResponsePops {
+    /// Awaits a call whose reply becomes part of the response.
+    pub async fn await_reply(&self, mut call: Call) -> Result<Reply, Error> {
+        let (reply, ticket) = poll_fn(|context| call.poll_with_ticket(context)).await?;
+        self.0.borrow_mut().extend(ticket);
+        Ok(reply)
+    }
+
+    pub fn into_tickets(self) -> Vec<PopTicket> {
+        self.0.into_inner()
+    }
 }
 
 /// One command of a transaction.
@@ -193,8 +213,17 @@ impl<'s> HttpSession<'s> {
     }
 
     /// Executes commands in order as the user, and returns their replies.
-    pub async fn execute_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
-        join_all(commands.iter().map(|command| self.execute(command))).await
+    pub async fn execute_all(
+        &self,
+        commands: &[Vec<Vec<u8>>],
+        pops: &ResponsePops,
+    ) -> Vec<Result<Reply, Error>> {
+        join_all(
+            commands
+                .iter()
+                .map(|command| pops.await_reply(self.execute(command))),
+        )
+        .await
     }
 
     /// Where the reply to this user's request is stored. `key` is the request's first key.

@@ -29,8 +29,8 @@ const _: () = assert!(
     DRAIN_GRACE_PERIOD_MS < DRAIN_TIMEOUT_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_TIMEOUT_MS
 );
 
-/// How long a stopping core waits for the kernel to release abandoned connections. They are closed with a TCP reset, so
-/// the release is normally immediate.
+/// How long a stopping core waits for the kernel to release abandoned connections. Their sockets are shut down, so the
+/// release is normally immediate.
 const SOCKET_RELEASE_TIMEOUT_MS: u64 = 1000;
 
 /// A core's main task.
@@ -105,8 +105,12 @@ impl<F: Frontend> CoreTask<F> {
                 // Keep running until the connections are closed: the kernel may still be sending from their buffers.
                 let is_closed =
                     core.frontend.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_TIMEOUT_MS;
-                let are_pops_settled =
-                    has_fatal_error || now_ms >= until_ms || core.engine.flush_pop_settlements();
+                // After the timeout, the next process returns the pops that the journal lists.
+                let are_pops_listed = !core.engine.outbox.pops.has_unsent()
+                    || now_ms >= until_ms + SOCKET_RELEASE_TIMEOUT_MS;
+                let are_pops_settled = has_fatal_error
+                    || now_ms >= until_ms && are_pops_listed
+                    || core.engine.flush_pop_settlements();
                 let is_done = is_closed && is_leadership_released && are_pops_settled;
                 if !drained && is_done && !iteration.holds_replies {
                     drained = true;

@@ -6,6 +6,7 @@ use crate::base::limits::{
     POP_CONFIRMATION_TIMEOUT_MS, POP_RETENTION_MS, REDELIVERY_GRACE_MS, REDELIVERY_SCAN_MS,
 };
 use crate::catalog::Feature;
+use crate::client::AnsweredPop;
 use crate::command::pops::PopCutoffs;
 use crate::node::core::engine::Engine;
 use crate::node::core::pop_tracker::Verdict;
@@ -15,6 +16,15 @@ use crate::node::order::submission::internal_caller;
 const CORE_BLOCKED_GAP_MS: u64 = 1000;
 
 impl Engine {
+    /// Settles a pop that a front end has taken over.
+    pub fn settle_pop(&mut self, pop: AnsweredPop, has_arrived: bool) {
+        let verdict = match has_arrived {
+            true => Verdict::Confirm,
+            false => Verdict::Return,
+        };
+        self.outbox.pops.settlements.settle(pop, verdict);
+    }
+
     /// Undoes the pops whose replies reached no client. Returns whether there were any.
     #[inline]
     pub(super) fn put_back_undelivered_pops(&mut self) -> bool {

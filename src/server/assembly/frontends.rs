@@ -11,7 +11,8 @@ use crate::base::hint::unlikely;
 use crate::base::metrics::{BackupInfo, Counters};
 use crate::client::Flow;
 use crate::client::{
-    CALL_ID_BIT, Client, ClientView, Clients, OutputProgress, SourceLinkStatus, WaitHandle,
+    AnsweredPop, CALL_ID_BIT, Client, ClientView, Clients, OutputProgress, SourceLinkStatus,
+    WaitHandle,
 };
 use crate::data::acl::{User, Users};
 use crate::net::resp::Args;
@@ -121,6 +122,11 @@ impl Clients for Frontends {
             0 => self.connections.output_progress(id),
             _ => self.calls.output_progress(id),
         }
+    }
+
+    #[inline]
+    fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> bool {
+        id & CALL_ID_BIT != 0 && self.calls.take_over_pop(id, seq, pop)
     }
 
     #[inline]

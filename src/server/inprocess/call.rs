@@ -13,6 +13,7 @@ use crate::command::resolve_by_original_name;
 
 use super::call_queue::CallQueue;
 use super::error::Error;
+use super::pop_tickets::PopTicket;
 use super::request::Request;
 use super::{Reply, parse};
 
@@ -29,7 +30,8 @@ use super::{Reply, parse};
 ///
 /// # Cancel safety
 /// A call that is dropped while still queued is not executed. If it is dropped later, it may or may not be executed.
-/// Other calls are unaffected. A dropped `BLPOP` or `WAIT` stops waiting, and its session goes on.
+/// Other calls are unaffected. A dropped `BLPOP` or `WAIT` stops waiting, and its session goes on. The elements of a
+/// dropped pop, such as `LPOP` or `BLPOP`, go back to their key.
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Call {
     pub(crate) stage: CallStage,
@@ -125,12 +127,30 @@ impl Call {
         block_on(self)
     }
 
+    /// Like [`Future::poll`], but a pop's elements still go back unless the caller accepts the ticket.
+    pub(crate) fn poll_with_ticket(&mut self, context: &Context<'_>) -> Poll<Ticketed<Reply>> {
+        match std::mem::replace(&mut self.stage, CallStage::Done) {
+            CallStage::New(origin, request) => self.send(origin, request, context.waker()),
+            CallStage::Refused(error) => Poll::Ready(Err(error)),
+            CallStage::Sent(origin, pending) => match pending.poll(context.waker()) {
+                Some(result) => Poll::Ready(
+                    result.and_then(|(bytes, ticket)| Ok((parse_reply(bytes)?, ticket))),
+                ),
+                None => {
+                    self.stage = CallStage::Sent(origin, pending);
+                    Poll::Pending
+                }
+            },
+            CallStage::Done => unreachable!("a call was polled after it resolved"),
+        }
+    }
+
     fn send(
         &mut self,
         origin: CallOrigin,
         request: Request,
         waker: &Waker,
-    ) -> Poll<Result<Reply, Error>> {
+    ) -> Poll<Ticketed<Reply>> {
         let pending = Arc::new(PendingCall::new(request, waker.clone()));
         match origin.queue().push(origin.session(), pending.clone()) {
             Ok(()) => {
@@ -142,24 +162,25 @@ impl Call {
     }
 }
 
+/// A call's result, with the ticket of the elements that it has popped.
+pub(crate) type Ticketed<T> = Result<(T, Option<PopTicket>), Error>;
+
+/// The result as the application gets it, which confirms its pop.
+pub(super) fn accept(result: Ticketed<Reply>) -> Result<Reply, Error> {
+    let (reply, ticket) = result?;
+    if let Some(ticket) = ticket {
+        ticket.accept();
+    }
+    Ok(reply)
+}
+
 impl Future for Call {
     type Output = Result<Reply, Error>;
 
     /// # Panics
     /// When it is polled again after it resolved.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match std::mem::replace(&mut self.stage, CallStage::Done) {
-            CallStage::New(origin, request) => self.send(origin, request, context.waker()),
-            CallStage::Refused(error) => Poll::Ready(Err(error)),
-            CallStage::Sent(origin, pending) => match pending.poll(context.waker()) {
-                Some(result) => Poll::Ready(result.and_then(parse_reply)),
-                None => {
-                    self.stage = CallStage::Sent(origin, pending);
-                    Poll::Pending
-                }
-            },
-            CallStage::Done => unreachable!("a call was polled after it resolved"),
-        }
+        self.poll_with_ticket(context).map(accept)
     }
 }
 
@@ -206,7 +227,7 @@ enum PendingCallState {
     /// The core has dequeued the call.
     Dequeued(Waker),
     /// Holds the RESP-encoded reply.
-    Completed(Result<Vec<u8>, Error>),
+    Completed(Ticketed<Vec<u8>>),
     /// The future was dropped, or has consumed the reply.
     Abandoned,
 }
@@ -241,7 +262,7 @@ impl PendingCall {
     }
 
     /// Resolves the future. Does nothing if it already has a result or was dropped.
-    pub fn complete(&self, result: Result<Vec<u8>, Error>) {
+    pub fn complete(&self, result: Ticketed<Vec<u8>>) {
         let mut state = self.0.lock();
         if let PendingCallState::Queued(_, waker) | PendingCallState::Dequeued(waker) = &mut *state
         {
@@ -255,7 +276,7 @@ impl PendingCall {
     }
 
     /// Returns the result if it is ready; otherwise registers `waker`.
-    fn poll(&self, waker: &Waker) -> Option<Result<Vec<u8>, Error>> {
+    fn poll(&self, waker: &Waker) -> Option<Ticketed<Vec<u8>>> {
         let mut state = self.0.lock();
         match &mut *state {
             PendingCallState::Queued(_, stored) | PendingCallState::Dequeued(stored) => {

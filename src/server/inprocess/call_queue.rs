@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::base::sync::Mutex;
+use crate::client::AnsweredPop;
 use crate::rt::Doorbell;
 
 use super::call::{DequeuedCall, PendingCall};
@@ -18,6 +19,8 @@ const PURGE_ABANDONED_MIN: usize = 64;
 #[derive(Default)]
 pub(crate) struct CallQueue {
     queues: Mutex<Queues>,
+    /// The pops whose tickets have ended, and whether each was accepted.
+    settled_pops: Mutex<Vec<(AnsweredPop, bool)>>,
     /// Set when work is enqueued, and cleared when the core drains the queue.
     has_work: AtomicBool,
     doorbell: OnceLock<Doorbell>,
@@ -140,6 +143,20 @@ impl CallQueue {
         if let Some(fifo) = fifo {
             fifo.record_abandoned();
         }
+    }
+
+    /// A confirmation is not urgent, so it does not wake the core.
+    pub fn settle_pop(&self, pop: AnsweredPop, is_accepted: bool) {
+        self.settled_pops.lock().push((pop, is_accepted));
+        match is_accepted {
+            true => self.has_work.store(true, Ordering::Release),
+            false => self.wake_core(),
+        }
+    }
+
+    /// Call it after [`CallQueue::drain_into`].
+    pub fn take_settled_pops(&self) -> Vec<(AnsweredPop, bool)> {
+        std::mem::take(&mut self.settled_pops.lock())
     }
 
     /// Whether work was enqueued since the last [`CallQueue::drain_into`].

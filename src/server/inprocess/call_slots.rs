@@ -3,6 +3,7 @@
 //! (not a hash slot) that holds the same [`Client`] state as a connection.
 
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::base::config::{Config, Name};
@@ -11,7 +12,9 @@ use crate::base::limits::{
     CLIENT_INDEX_BITS, GIVE_UP_TICKS_MIN, INPROCESS_CALLS_IN_FLIGHT_MAX,
     INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX, SESSION_CALLS_DEQUEUED_MAX,
 };
-use crate::client::{Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle};
+use crate::client::{
+    AnsweredPop, Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle, is_seq_before,
+};
 use crate::command::session::{Login, Session};
 use crate::net::resp::{self, Protocol, decode_unavailable, remove_tags};
 use crate::node::{Engine, Frontend, ResolvedCommand};
@@ -21,6 +24,7 @@ use crate::server::socket::SharedClients;
 use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
+use super::pop_tickets::PopTicket;
 use super::session_state::SessionState;
 
 /// One core's table of call slots.
@@ -45,6 +49,8 @@ pub(crate) struct CallSlots {
     /// Handles of blocked commands (such as `BLPOP`) that the engine must cancel, because their futures were dropped or
     /// the node is stopping.
     cancelled_waits: Vec<WaitHandle>,
+    /// The number of [`PopTicket`]s whose end the engine has not been told.
+    open_ticket_count: usize,
     /// Some calls are still in `queue`, because the last drain had no capacity for them.
     has_backlog: bool,
     /// A cancellation has ended, so its session may have calls to dispatch.
@@ -65,7 +71,7 @@ struct CallSlot {
     /// Calls that are not dispatched yet.
     undispatched_calls: VecDeque<DequeuedCall>,
     /// Dispatched calls that await their replies.
-    in_flight: VecDeque<Arc<PendingCall>>,
+    in_flight: VecDeque<CallInFlight>,
     /// The session has been dropped.
     has_session_ended: bool,
     /// The session was closed by `CLIENT KILL`.
@@ -76,6 +82,24 @@ struct CallSlot {
     waited_ticks: u64,
     /// The slot is listed in `dirty_slots`.
     dirty: bool,
+}
+
+struct CallInFlight {
+    pending: Arc<PendingCall>,
+    /// The sequence numbers of the reply slots that it has reserved.
+    seqs: Range<u32>,
+    ticket: Option<PopTicket>,
+}
+
+impl CallInFlight {
+    fn is_abandoned(&self) -> bool {
+        self.pending.is_abandoned()
+    }
+
+    fn complete(self, result: Result<Vec<u8>, Error>) {
+        self.pending
+            .complete(result.map(|reply| (reply, self.ticket)));
+    }
 }
 
 impl CallSlot {
@@ -100,8 +124,7 @@ impl CallSlot {
     /// end. An element that is popped for the call meanwhile goes back.
     #[inline]
     fn cancel_if_dropped(&mut self) -> Option<WaitHandle> {
-        let is_dropped =
-            |call: Option<&Arc<PendingCall>>| call.is_some_and(|call| call.is_abandoned());
+        let is_dropped = |call: Option<&CallInFlight>| call.is_some_and(|call| call.is_abandoned());
         // `WAIT` starts only after all earlier replies, and no call is dispatched after a blocking one.
         self.client.has_dropped_wait =
             self.client.awaits_replicas && is_dropped(self.in_flight.front());
@@ -128,6 +151,7 @@ impl CallSlots {
             waiting_sessions: Vec::new(),
             dirty_slots: Vec::new(),
             cancelled_waits: Vec::new(),
+            open_ticket_count: 0,
             has_backlog: false,
             has_resumable_session: false,
             is_open: false,
@@ -231,7 +255,9 @@ impl CallSlots {
         let request = &dequeued.request;
         let session = &mut slot.client.session;
         if request.is_state_query {
-            dequeued.call.complete(Ok(SessionState::encode(session)));
+            dequeued
+                .call
+                .complete(Ok((SessionState::encode(session), None)));
             return None;
         }
         session.last_active_ms = now_ms;
@@ -252,6 +278,7 @@ impl CallSlots {
             Some(spec) => ResolvedCommand::internal(spec),
             None => engine.resolve(&slot.client, request.args()),
         };
+        let first_seq = slot.client.next_reply_seq();
         let flow = engine.dispatch(&mut slot.client, id, &resolved, request.args());
         if let Some(proxied) = proxied {
             slot.client.session.login = proxied;
@@ -272,7 +299,11 @@ impl CallSlots {
             let unknown = resp::Error::from_static("ERR unknown command");
             slot.client.reply_error(unknown);
         }
-        slot.in_flight.push_back(dequeued.call);
+        slot.in_flight.push_back(CallInFlight {
+            pending: dequeued.call,
+            seqs: first_seq..slot.client.next_reply_seq(),
+            ticket: None,
+        });
         slot.waited_ticks = 0;
         self.mark_dirty(id);
         None
@@ -534,6 +565,22 @@ impl Clients for CallSlots {
         std::mem::take(&mut self.cancelled_waits)
     }
 
+    fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> bool {
+        let queue = self.queue.clone();
+        let call = self.get(id).and_then(|slot| {
+            let index = slot
+                .in_flight
+                .partition_point(|call| !is_seq_before(seq, call.seqs.end));
+            slot.in_flight.get_mut(index)
+        });
+        let Some(call) = call.filter(|call| !is_seq_before(seq, call.seqs.start)) else {
+            return false;
+        };
+        call.ticket = Some(PopTicket::new(pop, queue));
+        self.open_ticket_count += 1;
+        true
+    }
+
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
 }
 
@@ -556,6 +603,12 @@ impl Frontend for CallSlots {
         if self.has_backlog || self.queue.has_work() {
             let queue = self.queue.clone();
             self.has_backlog = queue.drain_into(self);
+        }
+        if self.open_ticket_count > 0 {
+            for (pop, is_accepted) in self.queue.take_settled_pops() {
+                self.open_ticket_count -= 1;
+                engine.settle_pop(pop, is_accepted);
+            }
         }
         self.has_resumable_session = false;
         let any = self.dispatch_standalone_calls(engine);
@@ -603,7 +656,9 @@ impl Frontend for CallSlots {
     }
 
     fn is_closed(&self) -> bool {
-        self.is_closing && (self.is_shutdown_forced || self.slots.iter().all(CallSlot::is_drained))
+        let is_drained =
+            || self.open_ticket_count == 0 && self.slots.iter().all(CallSlot::is_drained);
+        self.is_closing && (self.is_shutdown_forced || is_drained())
     }
 }
 

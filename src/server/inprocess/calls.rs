@@ -9,7 +9,7 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::sync::block_on;
 
 use super::Reply;
-use super::call::{Call, CallStage, PendingCall};
+use super::call::{Call, CallStage, PendingCall, Ticketed, accept};
 use super::error::Error;
 
 /// A batch of calls, from [`Node::execute_all`](crate::api::embed::Node::execute_all) or
@@ -21,12 +21,12 @@ use super::error::Error;
 /// Each command has a separate result, as for a [`Call`]: some may succeed while others fail.
 ///
 /// # Cancel safety
-/// As for a [`Call`]: commands that are still queued are not executed.
+/// As for a [`Call`]: commands that are still queued are not executed, and the elements of all its pops go back.
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Calls {
     calls: Vec<Call>,
     /// The results so far, in reverse order.
-    results: Vec<Result<Reply, Error>>,
+    results: Vec<Ticketed<Reply>>,
     is_sent: bool,
 }
 
@@ -99,13 +99,11 @@ impl Future for Calls {
         }
         // Poll the last call first: once it completes, the others usually have too.
         while let Some(last) = self.calls.last_mut() {
-            let result = ready!(Pin::new(last).poll(context));
+            let result = ready!(last.poll_with_ticket(context));
             self.results.push(result);
             self.calls.pop();
         }
-        let mut results = std::mem::take(&mut self.results);
-        results.reverse();
-        Poll::Ready(results)
+        Poll::Ready(self.results.drain(..).rev().map(accept).collect())
     }
 }
 

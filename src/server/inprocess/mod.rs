@@ -12,7 +12,7 @@
 //! - A call runs at most once, and its future always resolves: with the reply, or, if the node stops, with an error
 //!   that says whether the command may have run.
 //! - Dropping a future before its core has dequeued the call cancels it. After that, the command may still run, and its
-//!   reply is discarded.
+//!   reply is discarded. The elements of a pop then go back.
 //! - A future owns its request and reply, so the queue's memory is bounded by the futures that the application holds.
 //!   `base/limits` caps how many calls a core dequeues.
 //! - A session's calls run and complete in the order in which they were first polled.
@@ -28,6 +28,7 @@ mod call_slots;
 mod calls;
 mod error;
 mod once;
+mod pop_tickets;
 mod request;
 mod session_state;
 
@@ -39,6 +40,7 @@ pub(crate) use call_queue::CallQueue;
 pub(crate) use call_slots::CallSlots;
 pub use calls::Calls;
 pub use error::Error;
+pub(crate) use pop_tickets::PopTicket;
 pub(crate) use request::Request;
 pub(crate) use session_state::SessionState;
 

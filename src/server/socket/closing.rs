@@ -5,9 +5,16 @@ use crate::base::limits::{
 };
 use crate::client::Clients;
 
-use super::connection::Phase;
+use super::connection::{Connection, Phase};
 use super::connections::Connections;
 use super::events::ConnectionEvent;
+
+/// A reset discards what the kernel has yet to deliver. That may be popped elements, which count as sent.
+fn reset_on_close(connection: &Connection) {
+    if !connection.client.marks.has_popped {
+        connection.transport.socket.reset_on_close();
+    }
+}
 
 impl Connections {
     /// Advances closing connections to their next phase, and removes the finished ones.
@@ -71,7 +78,7 @@ impl Connections {
                     }
                     // At shutdown the wait is too short to be sure that the kernel has delivered the replies.
                     if !is_shutdown {
-                        connection.transport.socket.reset_on_close();
+                        reset_on_close(connection);
                     }
                 }
                 Phase::Draining => connection.transport.send_close_notify(),
@@ -109,13 +116,13 @@ impl Connections {
         }
     }
 
-    /// Closes a connection immediately with a TCP reset, even during a send.
+    /// Closes a connection immediately, even during a send.
     pub(super) fn abort(&mut self, id: u64) {
         if let Some(connection) = self.get(id)
             && connection.phase != Phase::Broken
         {
             connection.abort();
-            connection.transport.socket.reset_on_close();
+            reset_on_close(connection);
             self.to_reap.push(id);
             self.mark_dirty(id);
         }

@@ -5,3 +5,4 @@ mod custom_commands;
 pub mod embedded;
 pub mod http;
 mod redis_crate;
+mod unsent_pops;

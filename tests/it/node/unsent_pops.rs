@@ -63,6 +63,26 @@ fn the_unsent_pops_of_a_broken_connection_go_back() {
 }
 
 #[test]
+fn a_stopping_node_does_not_discard_the_pops_in_a_sockets_buffer() {
+    let mut server = Server::with_cores(3, &[]);
+    let mut worker = stalled_worker(&server);
+    server.stop(libc::SIGTERM);
+    let delivered = delivered_count(&mut worker);
+    server.launch();
+    let mut client = server.client();
+    eventually("the jobs to go back", || {
+        client.run("EXISTS a b c d") == integer(4)
+    });
+    assert_eq!(queued_jobs(&mut client), Vec::from_iter(delivered..JOBS));
+}
+
+/// How many whole replies reach a worker whose connection is closed.
+fn delivered_count(worker: &mut TestClient) -> usize {
+    let reply_bytes = format!("${}\r\n\r\n", JOB_BYTES + 3).len() + JOB_BYTES + 3;
+    worker.read_to_end().len() / reply_bytes
+}
+
+#[test]
 fn the_unsent_pops_of_a_killed_node_go_back_once() {
     for (cores, cores_after) in [(1, 4), (5, 1)] {
         check_kill(Server::with_cores(cores, &[]), cores_after);
@@ -81,8 +101,7 @@ fn the_unsent_pops_of_a_killed_node_go_back_on_an_overlay_file_system() {
 fn check_kill(mut server: Server, cores_after: usize) {
     let mut worker = stalled_worker(&server);
     server.kill();
-    let reply_bytes = format!("${}\r\n\r\n", JOB_BYTES + 3).len() + JOB_BYTES + 3;
-    let delivered = worker.read_to_end().len() / reply_bytes;
+    let delivered = delivered_count(&mut worker);
     server.launch_with_cores(cores_after);
     let mut client = server.client();
     eventually("the jobs to go back", || {
@@ -138,13 +157,15 @@ fn any_number_of_unsent_pops_go_back_after_a_kill() {
 #[test]
 fn a_purged_queue_stays_purged() {
     // What happens to the queue `@` after its only job is popped, and its length once that pop is returned.
-    let cases: [(&[&str], i64); 14] = [
+    let cases: [(&[&str], i64); 16] = [
         (&[], 1),
         (&["DEL @"], 0),
         (&["UNLINK x y z @"], 0),
         (&["DEL @", "RPUSH @ new"], 1),
         (&["RPUSH @ new", "PEXPIREAT @ 1"], 0),
         (&["RPUSH @ new", "LTRIM @ 0 0"], 2),
+        (&["RPUSH @ new", "LTRIM @ 1 -1"], 1),
+        (&["LTRIM @ 1 0"], 0),
         (&["RPUSH x@ new", "RENAME x@ @"], 1),
         (&["RPUSH x@ new", "COPY x@ @ REPLACE"], 1),
         (&["RPUSH x@ new", "RENAMENX x@ @"], 2),
@@ -182,4 +203,36 @@ fn a_purged_queue_stays_purged() {
             assert_eq!(found, integer(*length), "{pop}, {lines:?}");
         }
     });
+}
+
+#[test]
+fn a_sorted_set_stays_empty_once_its_whole_range_is_removed() {
+    let cases = [
+        ("ZREMRANGEBYSCORE a -inf 0", 1),
+        ("ZREMRANGEBYSCORE b -inf +inf", 0),
+        ("ZREMRANGEBYRANK c 0 -1", 0),
+        ("ZREMRANGEBYLEX d - +", 0),
+    ];
+    let server = Server::with_cores(3, &[]);
+    let (mut client, mut pops) = (server.client(), String::new());
+    for queue in QUEUES {
+        client.run(&format!("ZADD {queue} 1 job"));
+        pops += &format!("ZPOPMIN {queue}\r\n");
+    }
+    let worker = worker_with_unsent(&server, &pops);
+    eventually("the pops to run", || {
+        client.run("EXISTS a b c d") == integer(0)
+    });
+    for (line, _) in cases {
+        assert_eq!(client.run(line), integer(0));
+    }
+    drop(worker);
+    eventually("a job to go back", || client.run("EXISTS a") == integer(1));
+    for (queue, (line, count)) in QUEUES.iter().zip(cases) {
+        assert_eq!(
+            client.run(&format!("ZCARD {queue}")),
+            integer(count),
+            "{line}"
+        );
+    }
 }

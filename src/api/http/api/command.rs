@@ -14,7 +14,7 @@ use crate::api::http::limits::{
 };
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, ok_response};
-use crate::api::http::session::{HttpSession, TransactionCommand};
+use crate::api::http::session::{HttpSession, ResponsePops, TransactionCommand};
 use crate::api::http::state::HttpState;
 use crate::base::error::ErrorCode;
 use crate::command::custom::may_return_any_error;
@@ -97,6 +97,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
         None => None,
     };
     let _permit = execution_permit(request.state, commands.as_slice()).await;
+    let pops = ResponsePops::default();
     let text = match &commands {
         Commands::One(command) => {
             let result = match &receipt {
@@ -112,7 +113,7 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
                         reply => Ok(reply.unwrap_or(Reply::Nil)),
                     }
                 }
-                None => session.execute(command).await,
+                None => pops.await_reply(session.execute(command)).await,
             };
             let reply = match result {
                 Ok(reply) => reply,
@@ -127,10 +128,10 @@ pub async fn execute_commands(request: ApiRequest<'_>) -> HttpResult {
             let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
             replies.collect::<Value>().to_string()
         }
-        Commands::Several(commands) => run_pipeline(&session, commands).await,
+        Commands::Several(commands) => run_pipeline(&session, commands, &pops).await,
     };
     drop(commands);
-    reply_response(request.state, text)
+    reply_response(request.state, text, pops)
 }
 
 /// Waits until `commands` may run. Reply sizes are unknown in advance, so concurrency is limited to bound memory.
@@ -153,13 +154,16 @@ pub async fn execution_permit<'s>(
 ///
 /// # Errors
 /// The memory budget for bodies is exhausted.
-pub fn reply_response(state: &HttpState, text: String) -> HttpResult {
+pub fn reply_response(state: &HttpState, text: String, pops: ResponsePops) -> HttpResult {
     let reservation = state.body_budget.reserve(text.len()).ok_or_else(|| {
         ErrorCode::Uncertain
             .with("the command ran, but its reply exceeds the free HTTP buffer memory")
     })?;
     let text = ResponseBody::with_reservation(text.into_bytes(), reservation)?;
-    Ok(ok_response("application/json", text))
+    Ok(ok_response(
+        "application/json",
+        text.with_pops(pops.into_tickets()),
+    ))
 }
 
 /// The response to a failed command. Status 401 would make the client repeat a script that has returned `NOAUTH`.
@@ -177,7 +181,11 @@ async fn command_error(session: &HttpSession<'_>, command: &Command, error: Erro
 }
 
 /// Executes commands in order, until their replies reach the body size limit, or one fails that the rest relies on.
-async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String {
+async fn run_pipeline(
+    session: &HttpSession<'_>,
+    commands: &[Command],
+    pops: &ResponsePops,
+) -> String {
     let (mut text, mut batch_len) = (String::new(), FIRST_BATCH_COMMANDS);
     let mut remaining = commands;
     let mut skipped = "ERR not executed: the replies to the preceding commands are too large";
@@ -186,7 +194,7 @@ async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String
         let precondition = batch.iter().position(is_precondition);
         let batch = precondition.map_or(batch, |last| &batch[..=last]);
         remaining = &remaining[batch.len()..];
-        let (before, replies) = (text.len(), session.execute_all(batch).await);
+        let (before, replies) = (text.len(), session.execute_all(batch, pops).await);
         let has_failed = matches!(replies.last(), Some(Err(_) | Ok(Reply::Error(_))));
         for reply in replies {
             text += &format!(",{}", result_json(reply));

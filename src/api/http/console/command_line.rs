@@ -20,7 +20,7 @@ use crate::api::http::json;
 use crate::api::http::limits::HTTP_SESSION_BYTES_MAX;
 use crate::api::http::query::RequestOptions;
 use crate::api::http::response::{HttpError, HttpResult, json_response};
-use crate::api::http::session::{HttpSession, NO_PASSWORD};
+use crate::api::http::session::{HttpSession, NO_PASSWORD, ResponsePops};
 use crate::api::http::session_table::{Owner, SessionId};
 use crate::api::http::state::HttpState;
 use crate::base::error::Unavailable;
@@ -72,7 +72,7 @@ pub async fn run_line(request: ApiRequest<'_>) -> HttpResult {
         sessions.borrow_mut().remove(id, &owner);
         return Err(ended_error());
     }
-    let mut is_quit = false;
+    let (mut is_quit, pops) = (false, ResponsePops::default());
     let mut body = match parse_line(state, &owner, &line.text) {
         Err(error) => error.json(),
         // The session began as the page's user, so that is where it returns to, and not to the default user.
@@ -86,7 +86,7 @@ pub async fn run_line(request: ApiRequest<'_>) -> HttpResult {
         }
         Ok((command, _)) => {
             let _permit = execution_permit(state, std::slice::from_ref(&command)).await;
-            result_json(session.execute(&command).await)
+            result_json(pops.await_reply(session.execute(&command)).await)
         }
     };
     let current = usable_state(&session, &owner).await.filter(|_| !is_quit);
@@ -97,7 +97,7 @@ pub async fn run_line(request: ApiRequest<'_>) -> HttpResult {
         }
         _ => sessions.remove(id, &owner),
     }
-    reply_response(state, body.to_string())
+    reply_response(state, body.to_string(), pops)
 }
 
 /// Returns who has sent the request, and a new session of that user.

@@ -125,6 +125,10 @@ pub(super) fn lrem<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 pub(super) fn ltrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (start, end) = (parse_integer(args.get(2))?, parse_integer(args.get(3))?);
     let key = args.get(1);
+    // Such a range is empty in a list of any length.
+    if start > end && (start < 0) == (end < 0) {
+        context.purge_pops(context.db, key);
+    }
     let Some(list) = context.peek::<List>(key)? else {
         return Ok(Reply::Ok);
     };

@@ -59,6 +59,17 @@ impl<'a> Bounds<'a> {
         Ok(Bounds::Lex(min, max))
     }
 
+    /// Whether every member of any set is within the bounds.
+    pub(super) fn is_everything(self) -> bool {
+        match self {
+            Bounds::Rank(0, -1) | Bounds::Lex(LexBound::Lowest, LexBound::Highest) => true,
+            Bounds::Score(min, max) => {
+                !min.is_above(f64::NEG_INFINITY) && !max.is_below(f64::INFINITY)
+            }
+            _ => false,
+        }
+    }
+
     /// The ranks within the bounds, counted from the lowest member. With `reverse`, rank bounds count from the highest
     /// member. O(log n).
     ///

@@ -230,6 +230,9 @@ pub(super) fn zremrangebylex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -
 }
 
 fn remove_range<'k>(context: &'k mut Context<'_>, key: &[u8], bounds: Bounds<'_>) -> Outcome<'k> {
+    if bounds.is_everything() {
+        context.purge_pops(context.db, key);
+    }
     let Some(set) = context.peek::<SortedSet>(key)? else {
         return Ok(Reply::Int(0));
     };

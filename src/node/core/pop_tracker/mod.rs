@@ -8,6 +8,7 @@
 //!   unknown outcome.
 //! - A pop is confirmed once its client may have the whole reply (`client/reply_marks.rs`). Until a send has the end of
 //!   that reply, or the log has the pop's return, its id is in the journal (`storage/pop_journal.rs`).
+//! - An in-process call's pop leaves the journal with its reply, and is settled by the call's front end.
 //! - The limits on each connection's outstanding replies and output bound the state.
 
 mod settlements;
@@ -22,7 +23,9 @@ use crate::base::error::ErrorCode;
 use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, Feature};
-use crate::client::{CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputProgress, is_seq_before};
+use crate::client::{
+    AnsweredPop, CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputProgress, is_seq_before,
+};
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
 use crate::command::{Flags, Spec};
@@ -61,8 +64,7 @@ struct KeptCommand {
 /// A pop whose reply holds elements, but has not been sent.
 struct RepliedPop {
     seq: u32,
-    pop: PopRef,
-    reply_bytes: usize,
+    pop: AnsweredPop,
 }
 
 #[derive(Default)]
@@ -191,6 +193,11 @@ impl PopTracker {
             && in_flight.all(|request| request.pop_id.is_none())
     }
 
+    /// Whether a pop's reply is neither sent nor given up.
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
     /// Stops following the request of a client that has gone, and that will get no reply.
     pub fn forget(&mut self, caller: &Caller) {
         let request = self.requests.remove(&(caller.client, caller.seq));
@@ -265,9 +272,16 @@ impl PopTracker {
             PopOutcome::Nothing => self.journal.remove(id),
             PopOutcome::Unknown => request.return_pop(id, &mut self.settlements),
             PopOutcome::Popped { slot } => {
-                let (pop, seq) = (PopRef { id, slot }, caller.seq);
-                let is_output = client.has_output_reply(seq);
+                let (pop, seq) = (
+                    AnsweredPop {
+                        id,
+                        slot,
+                        reply_bytes,
+                    },
+                    caller.seq,
+                );
                 if client.marks.has_socket {
+                    let is_output = client.has_output_reply(seq);
                     let end = client.marks.position(buffered_bytes + reply_bytes);
                     client
                         .marks
@@ -276,20 +290,9 @@ impl PopTracker {
                     self.journal.remove(id);
                     self.journal.flush();
                 }
-                if is_output && !client.marks.has_socket {
-                    self.settlements.add_delivered(pop, reply_bytes);
-                } else {
-                    let unsent = self.unsent.entry(caller.client).or_default();
-                    let index = unsent.partition_point(|older| is_seq_before(older.seq, seq));
-                    unsent.insert(
-                        index,
-                        RepliedPop {
-                            seq,
-                            pop,
-                            reply_bytes,
-                        },
-                    );
-                }
+                let unsent = self.unsent.entry(caller.client).or_default();
+                let index = unsent.partition_point(|older| is_seq_before(older.seq, seq));
+                unsent.insert(index, RepliedPop { seq, pop });
             }
         }
         reply_bytes
@@ -329,7 +332,7 @@ impl PopTracker {
             && let Some(index) = unsent.iter().position(|pop| pop.seq == caller.seq)
             && let Some(replied) = unsent.remove(index)
         {
-            self.settlements.add_undelivered(replied.pop);
+            self.settlements.settle(replied.pop, Verdict::Return);
         }
         if let Some(request) = self.requests.get_mut(&key) {
             request.is_reply_replaced = true;
@@ -344,7 +347,7 @@ impl PopTracker {
         if self.unsent.is_empty() {
             return;
         }
-        let settlements = &mut self.settlements;
+        let (settlements, journal) = (&mut self.settlements, &self.journal);
         self.unsent.retain(|client, unsent| {
             let (first_unsent, is_closed) = match clients.output_progress(*client) {
                 OutputProgress::Open(seq) => (seq, false),
@@ -354,12 +357,18 @@ impl PopTracker {
             let is_sent =
                 |pop: &mut RepliedPop| first_unsent.is_none_or(|seq| is_seq_before(pop.seq, seq));
             while let Some(sent) = unsent.pop_front_if(is_sent) {
-                settlements.add_delivered(sent.pop, sent.reply_bytes);
+                if !clients.take_over_pop(*client, sent.seq, sent.pop) {
+                    settlements.settle(sent.pop, Verdict::Confirm);
+                }
             }
             if is_closed {
-                unsent
-                    .drain(..)
-                    .for_each(|lost| settlements.add_undelivered(lost.pop));
+                for RepliedPop { pop, .. } in unsent.drain(..) {
+                    // It has left the journal if it was part of a send.
+                    journal.remove(pop.id);
+                    journal.record(pop.id, &[pop.slot]);
+                    settlements.settle(pop, Verdict::Return);
+                }
+                journal.flush();
             }
             !unsent.is_empty()
         });

@@ -4,6 +4,7 @@ use foldhash::HashMap;
 
 use crate::base::clock;
 use crate::base::limits::{POP_CONFIRMATION_BYTES, POP_RECORD_OVERHEAD_BYTES};
+use crate::client::AnsweredPop;
 use crate::command::pops::{CONFIRM_ID, RETURN_ID, encode_settlement};
 use crate::node::order::submission::internal_caller;
 use crate::shard::{Caller, POP_TRACKER_CLIENT};
@@ -43,6 +44,22 @@ pub struct Settlements {
 }
 
 impl Settlements {
+    #[inline]
+    pub fn settle(
+        &mut self,
+        AnsweredPop {
+            id,
+            slot,
+            reply_bytes,
+        }: AnsweredPop,
+        verdict: Verdict,
+    ) {
+        match verdict {
+            Verdict::Confirm => self.add_delivered(PopRef { id, slot }, reply_bytes),
+            Verdict::Return => self.add_undelivered(PopRef { id, slot }),
+        }
+    }
+
     #[inline]
     pub(super) fn add_delivered(&mut self, pop: PopRef, reply_bytes: usize) {
         if self.delivered.is_empty() {
