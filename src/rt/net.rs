@@ -31,6 +31,7 @@ struct StreamState {
     socket: TcpStream,
     window: RefCell<SendWindow>,
     is_finishing_round: Cell<bool>,
+    resets_on_close: Cell<bool>,
 }
 
 /// Bounds of the interval at which a full send window is checked. The kernel does not signal acknowledgements.
@@ -55,6 +56,7 @@ impl Stream {
             socket,
             window: RefCell::default(),
             is_finishing_round: Cell::new(false),
+            resets_on_close: Cell::new(false),
         }))
     }
 
@@ -201,15 +203,31 @@ impl Stream {
 
     /// Shuts down both directions, which completes the operations in flight.
     pub fn shutdown(&self) {
+        if self.0.resets_on_close.get() {
+            // On failure the data is retransmitted until the connection's timeout.
+            let _ = socket::disconnect(&self.0.socket);
+        }
         // Fails only if the socket is already closed or not yet connected.
         let _ = self.0.socket.shutdown(std::net::Shutdown::Both);
     }
 
     /// As [`Stream::shutdown`], but discards the unsent data, and the other side sees an error instead of EOF.
     pub fn abort(&self) {
-        // On failure the data is retransmitted until the connection's timeout.
-        let _ = socket::disconnect(&self.0.socket);
+        self.set_reset_on_close(true);
         self.shutdown();
+    }
+
+    /// Sets whether every end of the connection is an [abort](Stream::abort), also the death of this process.
+    pub fn set_reset_on_close(&self, resets: bool) {
+        if self.0.resets_on_close.replace(resets) != resets {
+            // Cannot fail on an open TCP socket.
+            let _ = SockRef::from(&self.0.socket).set_linger(resets.then_some(Duration::ZERO));
+        }
+    }
+
+    /// See [`socket::is_closed_by_peer`].
+    pub fn is_closed_by_peer(&self) -> bool {
+        socket::is_closed_by_peer(&self.0.socket)
     }
 
     /// The other side's address.

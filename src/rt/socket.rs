@@ -246,6 +246,13 @@ fn tcp_info(socket: &impl AsRawFd) -> Option<libc::tcp_info> {
     (result == 0).then_some(info)
 }
 
+/// Whether the other side has sent a FIN, and no reset since. EOF does not prove that: after a reset, only the first
+/// operation gets the error.
+pub fn is_closed_by_peer(socket: &impl AsRawFd) -> bool {
+    const CLOSE_WAIT: u8 = 8;
+    tcp_info(socket).is_some_and(|info| info.tcpi_state == CLOSE_WAIT)
+}
+
 /// Reads `TCP_INFO`. A socket without it counts as quiet.
 pub fn progress(socket: &impl AsRawFd) -> TcpProgress {
     let Some(info) = tcp_info(socket) else {

@@ -87,6 +87,13 @@ pub(super) fn take_length_prefixed(bytes: &mut &[u8]) -> Option<Vec<u8>> {
 }
 
 impl CountsQuery {
+    pub fn is_for_script(&self) -> bool {
+        matches!(
+            self.filter,
+            NameFilter::ForScript(_) | NameFilter::WithListing(_)
+        )
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.kind as u8);
         match &self.filter {

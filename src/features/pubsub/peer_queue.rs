@@ -10,6 +10,9 @@
 //!
 //! Messages whose RPC may have been delivered are never resent. The channels of dropped messages are recorded in a
 //! [`Gap`], which is sent to the node before any further message.
+//!
+//! The queue dies with the process. While it [owes](PeerMessageQueue::owes_messages) the node messages, the transport
+//! therefore makes sure that the node would notice (`raft/network/callers.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -85,6 +88,9 @@ pub enum RpcOutcome<'a> {
 
 pub struct PeerMessageQueue {
     is_non_replica: bool,
+    /// Scripts or transactions publish through this queue. They are acknowledged without waiting for it, even before
+    /// their messages have reached it.
+    serves_scripts: bool,
     queue: VecDeque<QueuedBatch>,
     queued_bytes: usize,
     gap: Option<Gap>,
@@ -160,6 +166,7 @@ impl PeerMessageQueue {
     pub fn new(is_non_replica: bool) -> PeerMessageQueue {
         PeerMessageQueue {
             is_non_replica,
+            serves_scripts: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             gap: None,
@@ -187,8 +194,28 @@ impl PeerMessageQueue {
 
     /// Whether the node may yet get messages or a gap, if this one keeps running.
     pub fn is_delivering(&self) -> bool {
-        let reports_gap = matches!(self.rpc_in_flight, Some((PeerRpc::Gap(Some(_)), ..)));
-        !self.is_failing() && (!self.queue.is_empty() || self.gap.is_some() || reports_gap)
+        !self.is_failing() && (!self.queue.is_empty() || self.has_gap())
+    }
+
+    fn has_gap(&self) -> bool {
+        self.gap.is_some() || matches!(self.rpc_in_flight, Some((PeerRpc::Gap(Some(_)), ..)))
+    }
+
+    /// Whether a publisher may have its reply, while the node has neither the message nor a gap in its place.
+    pub fn owes_messages(&self) -> bool {
+        // Publishers stop waiting for all queued batches at once, so the oldest stands for the others.
+        let is_released = |queued: &QueuedBatch| !queued.awaits_receiver_counts;
+        self.serves_scripts || self.has_gap() || self.queue.front().is_some_and(is_released)
+    }
+
+    /// Called before a script or transaction that may publish is logged.
+    pub fn expect_script_messages(&mut self) {
+        self.serves_scripts |= self.is_non_replica;
+    }
+
+    /// Called once the queue has been given the last message of this process.
+    pub fn on_last_message(&mut self) {
+        self.serves_scripts &= !self.queue.is_empty();
     }
 
     /// The size of the queue, once publishers no longer count it as in flight.
@@ -207,6 +234,7 @@ impl PeerMessageQueue {
         if messages.is_for_non_replicas && !self.is_non_replica {
             return;
         }
+        self.serves_scripts |= messages.sequences.contains(&0);
         if let Some(dropped) = &messages.dropped_channels {
             self.add_gap(Gap::clone(dropped));
         }
@@ -482,6 +510,25 @@ mod tests {
                 .start_rpc()
                 .is_some_and(|request| request[0] == PeerCall::PubSubMessages as u8)
         );
+    }
+
+    #[test]
+    fn messages_are_owed_from_their_acknowledgement_to_their_delivery_or_report() {
+        let mut queue = PeerMessageQueue::new(false);
+        queue.expect_script_messages();
+        publish(&mut queue, 1, 0);
+        assert!(!queue.owes_messages(), "the publisher still waits");
+        queue.mark_suspect(&mut PublishOutcomes::default());
+        assert!(queue.owes_messages());
+        run_rpc(&mut queue, RpcOutcome::NoResponse);
+        assert!(queue.owes_messages(), "the gap is not reported yet");
+        run_rpc(&mut queue, TWO_RECEIVERS);
+        assert!(!queue.owes_messages());
+        queue.set_is_non_replica(true);
+        queue.expect_script_messages();
+        assert!(queue.owes_messages());
+        queue.on_last_message();
+        assert!(!queue.owes_messages());
     }
 
     #[test]

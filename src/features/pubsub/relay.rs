@@ -36,7 +36,7 @@ use crate::raft::response::{error, ok, parse_ok};
 use crate::raft::{CallError, Group, PeerCall, Transport};
 use crate::rt::{self, Parker, net};
 
-use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
+use super::channel_counts::{ChannelCounts, CountsQuery};
 use super::gap::Gap;
 use super::peer_queue::{PeerMessageQueue, PublishOutcomes, RpcOutcome, SharedBatch};
 use super::progress::PublishProgress;
@@ -81,6 +81,7 @@ pub struct PeerResponder(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
 
 /// Another node of the cluster, and the messages queued for it.
 struct Peer {
+    id: u64,
     address: NodeAddress,
     queue: RefCell<PeerMessageQueue>,
 }
@@ -135,6 +136,14 @@ impl Relay {
         peers
             .values()
             .any(|peer| peer.queue.borrow().is_delivering())
+    }
+
+    /// Called repeatedly once a stopping node publishes no more. Its exit is then no gap for the nodes that have got
+    /// all messages.
+    pub fn on_last_message(&self) {
+        for peer in self.peers.borrow().values() {
+            self.with_queue(peer, |queue, _| queue.on_last_message());
+        }
     }
 
     /// Sets the nodes of all Raft groups, each as its group, node id and address, so that messages reach the other
@@ -203,7 +212,9 @@ impl Relay {
         });
         for (id, (address, is_non_replica)) in others {
             let queue = PeerMessageQueue::new(is_non_replica).into();
-            let peer = peers.entry(id).or_insert(Peer { address, queue }.into());
+            let peer = peers
+                .entry(id)
+                .or_insert(Peer { id, address, queue }.into());
             peer.queue.borrow_mut().set_is_non_replica(is_non_replica);
         }
     }
@@ -219,10 +230,13 @@ impl Relay {
         peer: &Peer,
         change: impl FnOnce(&mut PeerMessageQueue, &mut PublishOutcomes),
     ) {
-        change(
-            &mut peer.queue.borrow_mut(),
-            &mut self.inbox.borrow_mut().outcomes,
-        );
+        let mut queue = peer.queue.borrow_mut();
+        let has_owed = queue.owes_messages();
+        change(&mut queue, &mut self.inbox.borrow_mut().outcomes);
+        if queue.owes_messages() != has_owed {
+            (self.transport).set_owes_messages(peer.id, &peer.address, !has_owed);
+        }
+        drop(queue);
         if self.has_work() {
             self.parker.notify();
         }
@@ -328,11 +342,21 @@ impl Relay {
     /// Handles another node's query for subscriber counts.
     pub fn handle_query(&self, request: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
         let query = CountsQuery::decode(request)?;
+        // The caller may pass the script on to this node, which then relays its messages.
+        self.expect_script_messages(&query);
         let (response, found) = oneshot::channel();
         let response = PeerResponder(Rc::new(RefCell::new(Some(response))));
         self.inbox.borrow_mut().queries.push((query, response));
         self.parker.notify();
         Some(await_response(found))
+    }
+
+    fn expect_script_messages(&self, query: &CountsQuery) {
+        if query.is_for_script() && !self.group.is_witness() {
+            for peer in self.peers() {
+                self.with_queue(&peer, |queue, _| queue.expect_script_messages());
+            }
+        }
     }
 
     /// Collects subscriber counts from the nodes that respond in time. A script's query also reports how many nodes did
@@ -341,10 +365,8 @@ impl Relay {
         let mut request = vec![PeerCall::ChannelCounts as u8];
         query.encode(&mut request);
         let request = Bytes::from(request);
-        let is_for_script = matches!(
-            query.filter,
-            NameFilter::ForScript(_) | NameFilter::WithListing(_)
-        );
+        self.expect_script_messages(&query);
+        let is_for_script = query.is_for_script();
         let timeout = Duration::from_millis(match is_for_script {
             true => SUBSCRIBER_COUNT_TIMEOUT_MS,
             false => PUBLISH_TIMEOUT_MS,

@@ -118,7 +118,7 @@ impl<F: Frontend> CoreTask<F> {
                 }
                 // Until all cores are drained, their clients may need this core's shard or log.
                 let all_drained = core.cores_with_connections.load(Ordering::SeqCst) == 0;
-                let is_idle = all_drained && !core.engine.is_relaying_messages();
+                let is_idle = all_drained && now_ms < until_ms && core.engine.finish_relaying();
                 if drained && (is_idle || has_fatal_error || now_ms >= until_ms) {
                     return Ok(());
                 }

@@ -229,10 +229,16 @@ impl Engine {
             .is_none_or(|raft| raft.prepare_shutdown(parker))
     }
 
-    /// Whether other nodes have yet to get messages that were published here.
-    pub fn is_relaying_messages(&self) -> bool {
-        let relay = self.raft.as_ref().and_then(RaftCore::relay);
-        relay.is_some_and(|relay| relay.is_delivering())
+    /// Called once no core has clients. Returns whether the reachable nodes have all messages that were published here.
+    pub fn finish_relaying(&self) -> bool {
+        let Some(relay) = self.raft.as_ref().and_then(RaftCore::relay) else {
+            return true;
+        };
+        if self.outbox.mailbox.mesh.has_messages() {
+            return false;
+        }
+        relay.on_last_message();
+        !relay.is_delivering()
     }
 
     /// Whether work is pending that no wakeup will signal.

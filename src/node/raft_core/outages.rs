@@ -116,7 +116,8 @@ impl RaftCore {
         for node in &lost {
             let node = node.client();
             tracing::warn!(
-                "{node} is cut off from this node or has lost power: disconnecting any subscribers"
+                "{node} is cut off from this node, has lost power, or has exited with messages for it: disconnecting \
+                 any subscribers"
             );
         }
         let has_lost_group = self.update_silent_groups(rpc);

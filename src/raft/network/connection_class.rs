@@ -168,6 +168,12 @@ impl ConnectionClass {
         }
     }
 
+    /// Whether a FIN on such a connection shows that the peer has exited; see [`callers`](super::callers). The others
+    /// are closed when idle, and a leader that is cut off closes the connection of its repeater.
+    pub(super) fn shows_exit(self) -> bool {
+        matches!(self, ConnectionClass::NodeRpc | ConnectionClass::Entries)
+    }
+
     /// Whether a fault of such a link has consequences; see [`repair`](super::repair).
     pub(super) fn is_repaired(self) -> bool {
         self.decode_kind(RequestKind::Probe as u8).is_ok()

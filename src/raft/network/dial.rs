@@ -38,6 +38,10 @@ const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The local node's identity, credentials and statistics, shared by all connections.
 pub(super) struct LocalNode {
     pub node_id: u64,
+    /// See [`Hello::incarnation`].
+    pub incarnation: u64,
+    /// The nodes to which this one owes messages ([`callers`](super::callers)), by id.
+    pub owed_nodes: RefCell<BTreeMap<u64, NodeAddress>>,
     pub auth: PeerAuth,
     /// Limits the number of inbound handshakes in progress.
     pub handshake_limiter: Rc<HandshakeLimiter>,
@@ -257,6 +261,14 @@ impl Dialer {
         Ok(channel.stream().clone())
     }
 
+    /// Makes a connection to the target end with a reset for as long as this node owes it messages.
+    pub(super) fn update_reset_on_close(&self, stream: &Stream) {
+        let (target, owed) = (&self.target, self.local.owed_nodes.borrow());
+        let is_owed =
+            owed.contains_key(&target.id) || owed.values().any(|one| *one == target.address);
+        stream.set_reset_on_close(is_owed && target.class.shows_exit());
+    }
+
     /// The address to try next. Alternates between the target's address and its alternative address, if there is one.
     fn next_address(&self) -> NodeAddress {
         let known = (self.target.id, self.target.address.clone());
@@ -283,9 +295,11 @@ impl Dialer {
             class: self.target.class,
             from: self.local.node_id,
             to: self.target.id,
+            incarnation: self.local.incarnation,
         };
         let versions = self.local.compatibility.get();
         handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
+        self.update_reset_on_close(channel.stream());
         self.local
             .handshake_limiter
             .record_member_address(channel.stream());

@@ -25,7 +25,7 @@
 //! upgrade hint, since it would stop at the first log entry that it cannot decode.
 //!
 //! The request id field of the proof frame carries the sender's [`Architecture`]; the listener rejects an incompatible
-//! one. Earlier releases send 0 in that field and ignore it.
+//! one. That of the hello frame carries the sender's incarnation. Earlier releases send 0 in these fields and ignore them.
 //!
 //! An empty secret authenticates nothing. A node with neither a secret nor certificates therefore rejects every hello
 //! from another machine ([`PeerAuthSettings`](super::admission::PeerAuthSettings)). Where it demands a password,
@@ -70,6 +70,8 @@ pub(super) struct Hello {
     pub class: ConnectionClass,
     pub from: u64,
     pub to: u64,
+    /// A random number that tells the sender's process from the earlier and later ones of its node.
+    pub incarnation: u64,
 }
 
 /// The versions and CPU architecture that a peer must be compatible with.
@@ -203,7 +205,7 @@ pub(super) async fn initiate(
             Some(noise_init)
         }
     };
-    send(channel, HELLO, &transcript).await?;
+    send_frame(channel, HELLO, hello_fields.incarnation, &transcript).await?;
     let challenge = expect_payload(reader, CHALLENGE).await?;
     let (fields, noise_response) = split_noise_message(CHALLENGE, &challenge, CHALLENGE_BYTES)?;
     transcript.extend_from_slice(&challenge);
@@ -240,11 +242,15 @@ pub(super) async fn accept(
     node: u64,
     versions: Compatibility,
 ) -> Result<(Hello, bool), HandshakeError> {
-    let hello = expect_payload(reader, HELLO).await?;
+    let Frame {
+        id: incarnation,
+        payload: hello,
+        ..
+    } = expect_frame(reader, HELLO).await?;
     let (fields, noise_init) = split_noise_message(HELLO, &hello, HELLO_BYTES)?;
-    let (hello_fields, supported) = decode_hello(fields).ok_or(HandshakeError::Protocol(
-        FrameError::MalformedPayload(HELLO),
-    ))?;
+    let (hello_fields, supported) = decode_hello(fields, incarnation).ok_or(
+        HandshakeError::Protocol(FrameError::MalformedPayload(HELLO)),
+    )?;
     let Requirement {
         secrets,
         error,
@@ -368,12 +374,17 @@ fn encode_hello(hello_fields: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes a hello, and the highest version that its sender supports.
-fn decode_hello(mut fields: &[u8]) -> Option<(Hello, u16)> {
+fn decode_hello(mut fields: &[u8], incarnation: u64) -> Option<(Hello, u16)> {
     fields = fields.strip_prefix(MAGIC)?;
     let supported = fields.get_u16_le();
     let class = ConnectionClass::from_byte(fields.get_u8())?;
     let (from, to) = (fields.get_u64_le(), fields.get_u64_le());
-    let hello_fields = Hello { class, from, to };
+    let hello_fields = Hello {
+        class,
+        from,
+        to,
+        incarnation,
+    };
     (from != 0).then_some((hello_fields, supported))
 }
 

@@ -8,7 +8,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::io::ErrorKind;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
@@ -18,6 +17,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, FutureExt, LocalBoxFuture, select};
 use openraft::raft::AppendEntriesRequest;
 
+use super::callers::Caller;
 use super::channel::Channel;
 use super::connection::{Outbox, ReadError, Reader};
 use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
@@ -78,6 +78,7 @@ fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
         stream: stream.clone(),
         peer_id: None,
         class: None,
+        incarnation: 0,
         without_secret: None,
         accepted_at: Instant::now(),
         outbox: outbox.clone(),
@@ -92,6 +93,8 @@ fn spawn_connection_task(shared: &Rc<TransportState>, stream: Stream) {
             if let Some(accepted) = shared.inbound.borrow_mut().get_mut(&connection_id) {
                 accepted.peer_id = Some(hello.from);
                 accepted.class = Some(hello.class);
+                accepted.incarnation = hello.incarnation;
+                accepted.update_reset_on_close(&shared.local);
                 accepted.without_secret = (!has_secret).then(|| channel.clone());
             }
             if !has_secret {
@@ -222,26 +225,28 @@ async fn serve(
         capacity_waker: RefCell::new(None),
     });
     let carries_calls = hello.class == ConnectionClass::NodeRpc;
+    let caller = Caller {
+        id: hello.from,
+        incarnation: hello.incarnation,
+    };
     if carries_calls {
-        shared.callers.borrow_mut().on_connected(hello.from);
+        shared.callers.borrow_mut().on_connected(caller);
     }
     let written = std::pin::pin!(session.outbox.write_to(channel, &shared.local.counters));
     let read = std::pin::pin!(session.read_requests(reader));
-    // A failed read comes first, because only the first operation after a failure learns its cause.
     let error = match select(read, written).await {
         Either::Left((error, _)) => Some(error),
         Either::Right((written, _)) => written.err().map(ReadError::Io),
     };
-    if let Some(ReadError::Io(error)) = &error {
+    if matches!(error, Some(ReadError::Io(_))) && hello.class.shows_exit() {
         let mut callers = shared.callers.borrow_mut();
-        match error.kind() {
-            // No sign of an exit: a leader that is cut off closes the connection of its repeater.
-            _ if hello.class == ConnectionClass::Votes => {}
-            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe => {
-                callers.on_closed(hello.from, Instant::now());
-            }
-            _ if carries_calls => callers.on_broken(hello.from, Instant::now()),
-            _ => {}
+        if channel.stream().is_closed_by_peer() {
+            callers.on_closed(caller, Instant::now());
+        } else if carries_calls
+            && let Some((address, _)) =
+                (shared.other_nodes().into_iter()).find(|(_, id)| *id == caller.id)
+        {
+            callers.on_broken(caller, address, Instant::now());
         }
     }
     if let Some(ReadError::Protocol(violation)) = error {

@@ -7,7 +7,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::ErrorKind::UnexpectedEof;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use futures::future::{Either, select};
 
 use super::CallError;
 use super::channel::Channel;
-use super::connection::{Outbox, ReadError, Reader};
+use super::connection::{Outbox, Reader};
 use super::connection_class::{
     CALLS_FAIL, ConnectionClass, ELECTABLE, REFUSAL, RESPONSE, RequestKind,
 };
@@ -311,6 +310,7 @@ impl Link {
             }
             *state = LinkState::Up(channel.stream().clone(), Instant::now());
         }
+        self.update_reset_on_close();
         self.last_progress_at.set(CoreInstant::now());
         if self.has_connected_before.replace(true) {
             self.dialer
@@ -320,10 +320,21 @@ impl Link {
         }
         let written = pin!(self.outbox.write_to(channel, &self.dialer.local.counters));
         let read = pin!(self.read_responses(reader));
-        match select(written, read).await {
+        let reason = match select(written, read).await {
             Either::Left((Ok(()), _)) => "connection closed".to_string(),
             Either::Left((Err(error), _)) => error.to_string(),
             Either::Right((reason, _)) => reason,
+        };
+        if channel.stream().is_closed_by_peer() && !self.route.borrow().is_in_doubt() {
+            self.closed_by_peer_at.set(Some(Instant::now()));
+        }
+        reason
+    }
+
+    /// See [`Dialer::update_reset_on_close`].
+    pub(super) fn update_reset_on_close(&self) {
+        if let LinkState::Up(stream, _) = &*self.state.borrow() {
+            self.dialer.update_reset_on_close(stream);
         }
     }
 
@@ -339,14 +350,7 @@ impl Link {
                         return violation.to_string();
                     }
                 }
-                Err(error) => {
-                    if matches!(&error, ReadError::Io(cause) if cause.kind() == UnexpectedEof)
-                        && !self.route.borrow().is_in_doubt()
-                    {
-                        self.closed_by_peer_at.set(Some(Instant::now()));
-                    }
-                    return error.to_string();
-                }
+                Err(error) => return error.to_string(),
             }
         }
     }
@@ -431,10 +435,11 @@ impl Link {
             .map(|request| request.queued_at);
         let silent = now - self.last_progress_at.get() > timeout;
         let dead = silent && oldest.is_some_and(|since| now - since > timeout);
-        if dead {
+        let is_idle = unused && pending.is_empty();
+        if dead || is_idle && self.dialer.target.class == ConnectionClass::Entries {
             // The peer may still hear this node, and would take a FIN for its exit; see `callers.rs`.
             stream.abort();
-        } else if unused && pending.is_empty() {
+        } else if is_idle {
             stream.shutdown();
         }
         false

@@ -34,7 +34,7 @@ use crate::storage::log::Log;
 
 use super::admission::{ClientAccess, HandshakeLimiter, PeerAuth, PeerAuthSettings, SECRET_HINT};
 use super::architecture::Architecture;
-use super::callers::Callers;
+use super::callers::{Caller, Callers};
 use super::channel::Channel;
 use super::checkpoint_receiver::CheckpointReceiver;
 use super::connection::Outbox;
@@ -121,11 +121,28 @@ pub(super) struct InboundConnection {
     /// The peer's id and the connection's class; `None` until the peer has authenticated.
     pub peer_id: Option<u64>,
     pub class: Option<ConnectionClass>,
+    pub incarnation: u64,
     /// The connection, if the peer was accepted without a secret or a password.
     pub without_secret: Option<Channel>,
     pub accepted_at: Instant,
     /// Queued responses.
     pub outbox: Rc<Outbox>,
+}
+
+impl InboundConnection {
+    pub(super) fn caller(&self) -> Option<Caller> {
+        Some(Caller {
+            id: self.peer_id?,
+            incarnation: self.incarnation,
+        })
+    }
+
+    /// Makes the connection end with a reset for as long as this node owes its peer messages.
+    pub(super) fn update_reset_on_close(&self, local: &LocalNode) {
+        let is_owed = |id| local.owed_nodes.borrow().contains_key(&id);
+        let shows_exit = self.class.is_some_and(ConnectionClass::shows_exit);
+        (self.stream).set_reset_on_close(shows_exit && self.peer_id.is_some_and(is_owed));
+    }
 }
 
 /// The handlers for peers' requests.
@@ -184,6 +201,8 @@ impl Transport {
             checkpoint_receiver: CheckpointReceiver::new(options.scratch_dir, counters.clone()),
             local: Rc::new(LocalNode {
                 node_id: options.node_id,
+                incarnation: rand::random(),
+                owed_nodes: RefCell::default(),
                 auth,
                 handshake_limiter: Rc::<HandshakeLimiter>::default(),
                 tls,

@@ -47,6 +47,8 @@ pub(super) async fn serve(shared: &TransportState, channel: &Channel, mut reader
         return;
     };
     let caller = channel.stream();
+    // The destination would take a FIN for the caller's exit, also if it is due to this node's; see `callers.rs`.
+    destination.set_reset_on_close(true);
     let stalled = pin!(async {
         while ![caller, &destination]
             .iter()
@@ -60,8 +62,10 @@ pub(super) async fn serve(shared: &TransportState, channel: &Channel, mut reader
         pin!(copy(&destination, caller)),
     );
     match select(select(requests, responses), stalled).await {
-        Either::Left((Either::Left((Ok(()), _)), _)) => destination.shutdown(),
-        // The destination would take EOF for the caller's exit; see `callers.rs`.
+        Either::Left((Either::Left((Ok(()), _)), _)) if caller.is_closed_by_peer() => {
+            destination.set_reset_on_close(false);
+            destination.shutdown();
+        }
         _ => destination.abort(),
     }
 }

@@ -96,6 +96,8 @@ struct Pipe {
     unacknowledged_since_ns: Cell<Option<u64>>,
     /// Set once the sender has closed: the time at which the receiver sees EOF, after all data.
     eof_ns: Cell<Option<u64>>,
+    /// The receiver sees an error in place of that EOF.
+    ends_with_reset: Cell<bool>,
     /// The connection was reset: sends and receives fail.
     is_reset: Cell<bool>,
     /// The sender has not heard of the reset, so what it sends is lost without an error.
@@ -117,6 +119,7 @@ impl Pipe {
             last_arrival_ns: Cell::new(0),
             unacknowledged_since_ns: Cell::new(None),
             eof_ns: Cell::new(None),
+            ends_with_reset: Cell::new(false),
             is_reset: Cell::new(false),
             is_reset_unnoticed: Cell::new(false),
             half_open: Cell::new(false),
@@ -455,6 +458,9 @@ impl Stream {
         let mut packets = pipe.packets.borrow_mut();
         let Some((at, packet)) = packets.front_mut() else {
             return match pipe.eof_ns.get() {
+                Some(at) if at <= now && pipe.ends_with_reset.get() => {
+                    ReceivePoll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
+                }
                 Some(at) if at <= now => ReceivePoll::Ready(Ok(0)),
                 at => ReceivePoll::Pending(at),
             };
@@ -526,6 +532,17 @@ impl Stream {
     /// What was sent may still arrive, as a packet in flight would.
     pub fn abort(&self) {
         self.0.close();
+    }
+
+    pub fn set_reset_on_close(&self, resets: bool) {
+        if self.0.outgoing.eof_ns.get().is_none() {
+            self.0.outgoing.ends_with_reset.set(resets);
+        }
+    }
+
+    pub fn is_closed_by_peer(&self) -> bool {
+        let pipe = &self.0.incoming;
+        pipe.eof_ns.get().is_some() && !pipe.ends_with_reset.get() && !pipe.is_reset.get()
     }
 
     pub fn peer(&self) -> Option<SocketAddr> {

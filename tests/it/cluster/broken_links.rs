@@ -442,7 +442,7 @@ fn a_leader_that_is_killed_with_unread_data_disconnects_no_subscriber() {
     // The leader reads neither this follower's responses nor its request.
     cluster.pause(one);
     assert_eq!(cluster.connect(leader).run("SET key 1"), ok());
-    cluster.connect(leader).run("PUBLISH other text");
+    cluster.connect(leader).run("PUBSUB NUMSUB other");
     cluster.pause(leader);
     cluster.resume(one);
     writer.send(b"SET key 2\r\n").unwrap();

@@ -215,3 +215,82 @@ fn a_stopping_node_sends_the_messages_that_it_has_queued_for_a_slow_one() {
     cluster.await_stop(stopping);
     assert_eq!(read_in_order(&mut news, COUNT), COUNT);
 }
+
+/// Returns a subscriber of node `slow`, which is left paused, after `origin` has acknowledged messages that it could
+/// not send there.
+fn queue_messages(cluster: &mut Cluster, origin: usize, slow: usize) -> Connection {
+    let mut news = subscribe(cluster.connect(slow), "SUBSCRIBE news");
+    let mut publisher = cluster.connect(origin);
+    assert_eq!(publisher.run("PUBLISH news first"), integer(1));
+    assert_eq!(format_reply(&news.reply().unwrap()), "[message news first]");
+    cluster.pause(slow);
+    for number in 0..3 {
+        let receivers = publisher.call(&["PUBLISH", "news", &format!("{number} ")]);
+        assert_eq!(receivers.unwrap(), integer(0));
+    }
+    news
+}
+
+#[test]
+fn a_node_that_exits_with_messages_for_a_slow_one_disconnects_its_subscribers() {
+    for (is_killed, restarts) in [(true, false), (true, true), (false, false)] {
+        let mut cluster =
+            Cluster::on_loopback(3, &["--cluster-election-ms", "5000"]).with_cores(&[3, 1, 2]);
+        cluster.bootstrap(3);
+        let leader = cluster.leader();
+        let (origin, slow) = ((leader + 1) % 3, (leader + 2) % 3);
+        let mut unaffected = subscribe(cluster.connect(leader), "SUBSCRIBE other");
+        let mut news = queue_messages(&mut cluster, origin, slow);
+        match is_killed {
+            true => cluster.kill(origin),
+            false => drop(cluster.stop(origin)),
+        }
+        cluster.resume(slow);
+        if restarts {
+            cluster.start(origin, &[]);
+        }
+        assert!(read_in_order(&mut news, 3) < 3);
+        assert_eq!(format_reply(&unaffected.run("PING")), "[pong ]");
+    }
+}
+
+/// While it was cut off, the node may have accepted messages for the clients that have subscribed again.
+#[test]
+fn the_restart_of_a_node_that_was_cut_off_disconnects_subscribers_again() {
+    let Some(mut cluster) = Cluster::with_network(3, &[]) else {
+        return;
+    };
+    cluster.bootstrap(3);
+    let (leader, origin) = (cluster.leader(), cluster.follower());
+    let mut first = subscribe(cluster.connect(leader), "SUBSCRIBE news");
+    let mut publisher = cluster.connect(origin);
+    assert_eq!(publisher.run("PUBLISH other text"), integer(0));
+    cluster.network().isolate(origin);
+    assert_eq!(read_in_order(&mut first, 1), 0);
+    let mut second = subscribe(cluster.connect(leader), "SUBSCRIBE news");
+    assert_eq!(publisher.run("PUBLISH news lost"), integer(0));
+    cluster.kill(origin);
+    cluster.network().heal();
+    cluster.start(origin, &[]);
+    assert_eq!(read_in_order(&mut second, 1), 0);
+}
+
+/// A script's reply does not wait until its messages have reached the nodes that do not apply its log entry.
+#[test]
+fn killing_a_node_whose_scripts_publish_disconnects_the_subscribers_of_a_witness() {
+    let mut cluster = Cluster::on_loopback(3, &[]);
+    let peers = cluster.peers(3);
+    for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
+        cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
+    }
+    cluster.await_writable_voters(3);
+    let origin = 1 - cluster.leader();
+    let [mut on_replica, mut on_witness] =
+        [1 - origin, 2].map(|node| subscribe(cluster.connect(node), "SUBSCRIBE news"));
+    let script = ["EVAL", "redis.call('publish', 'news', '0 ')", "0"];
+    assert_eq!(cluster.connect(origin).call(&script).unwrap(), Value::Nil);
+    cluster.kill(origin);
+    assert!(read_in_order(&mut on_witness, 2) < 2);
+    assert_eq!(read_in_order(&mut on_replica, 1), 1);
+    assert_eq!(format_reply(&on_replica.run("PING")), "[pong ]");
+}
