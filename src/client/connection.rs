@@ -20,6 +20,7 @@ use crate::base::metrics::{
 };
 use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
+use crate::command::subscriber_counts::Listing;
 use crate::data::acl::User;
 use crate::net::resp::{
     Args, Failure, Protocol, Reply, decode_unavailable, encode, encode_bulk, encode_unavailable,
@@ -191,6 +192,7 @@ pub struct Client {
 /// replica.
 pub struct PendingSubscriberCounts {
     pub query_id: u64,
+    pub listing: Listing,
     /// The counts in their log encoding, once all responses have arrived.
     pub counts: Option<Vec<u8>>,
 }

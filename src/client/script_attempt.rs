@@ -20,11 +20,13 @@ pub struct ProvisionalScript {
     pub args: OwnedArgs,
     pub durability: Option<Durability>,
     pub reruns: RerunQueue,
+    /// It has been sent a second time, with the counts that its first run asked for.
+    pub is_recounted: bool,
 }
 
 #[derive(Default)]
 pub struct ScriptAttempt {
-    /// The command that is being encoded is a provisional script.
+    /// The command that is being routed and encoded is a provisional script.
     pub is_encoding: bool,
     /// The channels whose subscribers the first run has asked for, until the script is sent again.
     pub channels_to_recount: Vec<Vec<u8>>,

@@ -559,14 +559,24 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
 
     /// The total number of a channel's subscribers of the given kinds, from the counts stored in the script's log
     /// entry.
-    fn subscriber_count(&mut self, channel: &[u8], kinds: &[SubscriberCountKind]) -> i64 {
+    ///
+    /// # Errors
+    /// The channel was not counted, and the subscriptions are too many to list.
+    fn subscriber_count(
+        &mut self,
+        channel: &[u8],
+        kinds: &[SubscriberCountKind],
+    ) -> Result<i64, Error> {
         let Some(bytes) = self.context.subscriber_counts else {
-            return 1;
+            return Ok(1);
         };
         let counts = self
             .subscriber_counts
             .get_or_insert_with(|| SubscriberCounts::for_script(bytes, self.args));
         let found = counts.subscriber_count(channel, kinds);
+        if found.needs_recount && counts.is_listing_refused() {
+            return Err(self.at_limit(TOO_MANY_SUBSCRIPTIONS));
+        }
         let (channels, bytes) = &mut self.channels_to_recount;
         if found.needs_recount
             && !self.has_read_access_clock
@@ -579,7 +589,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         {
             *bytes += channel.len() + 1;
         }
-        found.count
+        Ok(found.count)
     }
 
     /// How the script's messages reach the other nodes; `None` if this node does not publish them.
@@ -599,6 +609,7 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             return Err(WRITE_IN_READ_ONLY_SCRIPT);
         }
         self.before_effect()?;
+        let receivers = self.subscriber_count(args.get(1), receiver_kinds(spec))?;
         if self.context.sink.undo.is_open() {
             let charged = self.data_growth.before_message(self.context, args);
             charged.map_err(|error| self.at_limit(error))?;
@@ -606,18 +617,17 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         } else if let Some(fanout) = self.fanout() {
             self.runner.listener().publish(spec, args, fanout);
         }
-        Ok(Reply::Int(
-            self.subscriber_count(args.get(1), receiver_kinds(spec)),
-        ))
+        Ok(Reply::Int(receivers))
     }
 
     /// `PUBSUB NUMSUB|SHARDNUMSUB [channel ..]`
-    fn count_subscribers(&mut self, args: Args<'_>, kind: SubscriberCountKind) -> Reply<'static> {
-        let pairs = args.iter_from(2).flat_map(|channel| {
-            let count = self.subscriber_count(channel, &[kind]);
-            [Reply::bulk_owned(channel), Reply::Int(count)]
-        });
-        Reply::Array(pairs.collect())
+    fn count_subscribers(&mut self, args: Args<'_>, kind: SubscriberCountKind) -> Outcome<'static> {
+        let mut pairs = Vec::new();
+        for channel in args.iter_from(2) {
+            let count = self.subscriber_count(channel, &[kind])?;
+            pairs.extend([Reply::bulk_owned(channel), Reply::Int(count)]);
+        }
+        Ok(Reply::Array(pairs))
     }
 
     /// Runs the keyless commands whose reply is the same on every replica, and rejects the others.
@@ -651,8 +661,10 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
                 return Err(NOT_ALLOWED_IN_SCRIPT);
             }
             "publish" | "spublish" => self.publish(spec, args)?,
-            "pubsub|numsub" => self.count_subscribers(args, SubscriberCountKind::Channel),
-            "pubsub|shardnumsub" => self.count_subscribers(args, SubscriberCountKind::ShardChannel),
+            "pubsub|numsub" => self.count_subscribers(args, SubscriberCountKind::Channel)?,
+            "pubsub|shardnumsub" => {
+                self.count_subscribers(args, SubscriberCountKind::ShardChannel)?
+            }
             "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
             // These do not block in a script, and return zero because the real acknowledgement counts would differ
             // between nodes.
@@ -677,6 +689,10 @@ const WRITE_IN_READ_ONLY_SCRIPT: Error =
 const EFFECT_AFTER_ACCESS_CLOCK: Error = Error::from_static(
     "ERR a script cannot write or publish after OBJECT IDLETIME or OBJECT FREQ, whose replies differ between \
      replicas. Read them with EVAL_RO, and write in another call",
+);
+const TOO_MANY_SUBSCRIPTIONS: Error = Error::from_static(
+    "ERR there are too many subscriptions to count those of a channel whose name the script builds. Pass the channel \
+     as a key or an argument",
 );
 const ACCESS_CLOCK_AFTER_EFFECT: Error = Error::from_static(
     "ERR a script that has written or published cannot call OBJECT IDLETIME or OBJECT FREQ, whose replies differ \

@@ -6,7 +6,8 @@
 //!
 //! A script that uses the count of another channel also gets a *listing* of all subscriptions. If they are too many for
 //! that, the channel is *uncounted*: its count is at least 1 if it may have a subscriber, else 0. A provisional script
-//! (`script_stop.rs`) that has asked for such a count is undone, and runs again with those channels counted.
+//! (`script_stop.rs`) that has asked for such a count is undone, and runs again with those channels counted. Any other
+//! script gets a [full listing](Listing::Full), and its call is refused if even that is too long.
 //!
 //! | bytes | field of one logged count |
 //! |---|---|
@@ -17,7 +18,10 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::base::glob::Pattern;
-use crate::base::limits::{SCRIPT_CHANNEL_NAME_BYTES_MAX, SCRIPT_LISTED_SUBSCRIPTIONS_BYTES_MAX};
+use crate::base::limits::{
+    SCRIPT_CHANNEL_NAME_BYTES_MAX, SCRIPT_FULL_LISTING_BYTES_MAX,
+    SCRIPT_LISTED_SUBSCRIPTIONS_BYTES_MAX,
+};
 use crate::catalog::{Catalog, Feature};
 use crate::data::value::ByteReader;
 use crate::net::resp::Args;
@@ -53,6 +57,32 @@ pub enum SubscriberCountKind {
     ListingIncomplete = 10,
     /// A channel that was counted because the script's first run asked for it.
     Recounted = 11,
+    /// Nonzero if the listing is incomplete although it is [`Listing::Full`].
+    ListingRefused = 12,
+}
+
+/// How many subscriptions a listing may hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listing {
+    /// For a script that can run again.
+    Short,
+    Full,
+}
+
+impl Listing {
+    /// Whether the subscriptions with these names are few enough to be listed. O(limit).
+    pub fn holds<'n>(self, mut names: impl Iterator<Item = &'n [u8]>) -> bool {
+        const COUNT_HEADER_BYTES: usize = 9;
+        let bytes_max = match self {
+            Listing::Short => SCRIPT_LISTED_SUBSCRIPTIONS_BYTES_MAX,
+            Listing::Full => SCRIPT_FULL_LISTING_BYTES_MAX,
+        };
+        let mut bytes = 0;
+        names.all(|name| {
+            bytes += COUNT_HEADER_BYTES + name.len();
+            bytes <= bytes_max
+        })
+    }
 }
 
 impl SubscriberCountKind {
@@ -91,6 +121,7 @@ pub(super) fn receiver_kinds(spec: &Spec) -> &'static [Kind] {
 pub fn encode<'k>(
     counts: impl Iterator<Item = (&'k [u8], u64)> + Clone,
     recounted: &[Vec<u8>],
+    listing: Listing,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut put = |key: &[u8], count: u64| {
@@ -103,7 +134,11 @@ pub fn encode<'k>(
         kinds.find(|kind| key.first() == Some(&(kind.listed_kind() as u8)))
     };
     let listed = counts.clone().filter(|(key, _)| listing_of(key).is_some());
-    let is_too_long = !fits_in_listing(listed.map(|(key, _)| &key[1..]));
+    let is_too_long = !listing.holds(listed.map(|(key, _)| &key[1..]));
+    let is_incomplete = |(key, _): (&[u8], u64)| key == [Kind::ListingIncomplete as u8];
+    if listing == Listing::Full && (is_too_long || counts.clone().any(is_incomplete)) {
+        put(&Kind::ListingRefused.key(b""), 1);
+    }
     let mut omitted = Vec::new();
     for (key, count) in counts {
         match listing_of(key).filter(|_| is_too_long) {
@@ -120,16 +155,6 @@ pub fn encode<'k>(
         put(&Kind::Recounted.key(channel), 1);
     }
     bytes
-}
-
-/// Whether the subscriptions with these names are few enough to be listed. O(limit).
-pub fn fits_in_listing<'n>(mut names: impl Iterator<Item = &'n [u8]>) -> bool {
-    const COUNT_HEADER_BYTES: usize = 9;
-    let mut bytes = 0;
-    names.all(|name| {
-        bytes += COUNT_HEADER_BYTES + name.len();
-        bytes <= SCRIPT_LISTED_SUBSCRIPTIONS_BYTES_MAX
-    })
 }
 
 /// Each key, which is not empty, with its count.
@@ -181,6 +206,13 @@ fn uses_computed_channel(text: &[u8]) -> bool {
     })
 }
 
+/// Whether `text` may call `OBJECT`, after whose access clocks a script does not run again.
+fn mentions_object(text: &[u8]) -> bool {
+    text.windows(8).any(|word| {
+        matches!(word, [b'"' | b'\'', name @ .., b'"' | b'\''] if name.eq_ignore_ascii_case(b"object"))
+    })
+}
+
 fn is_name_byte(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
@@ -219,14 +251,17 @@ pub enum NeededCounts {
     Named,
     /// Also a listing of the other subscriptions.
     All,
+    /// The same, for a script that may be unable to run again.
+    AllInFirstRun,
 }
 
 impl NeededCounts {
     fn of_source(text: &[u8]) -> NeededCounts {
         match mentions_pubsub(text) {
             false => NeededCounts::None,
-            true if uses_computed_channel(text) => NeededCounts::All,
-            true => NeededCounts::Named,
+            true if !uses_computed_channel(text) => NeededCounts::Named,
+            true if mentions_object(text) => NeededCounts::AllInFirstRun,
+            true => NeededCounts::All,
         }
     }
 }
@@ -267,7 +302,9 @@ impl PublishDetector {
         let is_command = |word: &[u8]| (6..=8).contains(&word.len()) && mentions_pubsub(word);
         match for_text {
             NeededCounts::None if args.iter_from(3).any(is_command) => NeededCounts::Named,
-            NeededCounts::All if !catalog.supports(Feature::ComputedChannels) => {
+            NeededCounts::All | NeededCounts::AllInFirstRun
+                if !catalog.supports(Feature::ComputedChannels) =>
+            {
                 NeededCounts::Named
             }
             needed => needed,
@@ -364,6 +401,11 @@ impl<'a> SubscriberCounts<'a> {
         matching.map(|(_, count)| i64::from(*count)).sum()
     }
 
+    /// Whether no further run would learn the counts that are guessed.
+    pub fn is_listing_refused(&self) -> bool {
+        self.get(Kind::ListingRefused, b"") > 0
+    }
+
     /// The sum of the counts of these kinds for any channel.
     pub fn subscriber_count(&self, channel: &[u8], kinds: &[Kind]) -> SubscriberCount {
         let is_counted = self.counted_channels.contains(channel);
@@ -442,6 +484,7 @@ mod tests {
                     .zip(counts)
                     .map(|(key, entry)| (&key[..], entry.2)),
                 &[],
+                Listing::Short,
             );
             with_line_args("eval x 1 key arg", |args| {
                 let counts = SubscriberCounts::for_script(&bytes, args);

@@ -18,6 +18,9 @@ pub const PUBLISH_TIMEOUT_MS: u64 = 300;
 /// may branch on the result of `PUBLISH`.
 pub const SUBSCRIBER_COUNT_TIMEOUT_MS: u64 = 1000;
 
+/// The timeout for a full listing of the subscriptions of a node that has just answered.
+pub const SUBSCRIBER_LISTING_TIMEOUT_MS: u64 = 10_000;
+
 /// For how long publishers are subject to back-pressure from a node that has stopped responding: longer than a busy
 /// node's pauses, shorter than client timeouts.
 pub const PUBLISH_THROTTLE_MS: u64 = 3000;

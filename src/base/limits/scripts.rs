@@ -73,6 +73,10 @@ pub const SCRIPT_CHANNEL_NAME_BYTES_MAX: usize = 4096;
 /// a few hundred names. With more, a second run of the script costs less than listing them.
 pub const SCRIPT_LISTED_SUBSCRIPTIONS_BYTES_MAX: usize = 16 * 1024;
 
+/// The same for a script that cannot run again: a million names of 24 bytes, which the nodes' cores collect in a few
+/// seconds. With more, a call that needs the listing is refused.
+pub const SCRIPT_FULL_LISTING_BYTES_MAX: usize = 32 * 1024 * 1024;
+
 /// The total length of the channels that a script's first run can have counted for its second. It bounds a reply between
 /// nodes and the second log entry, and holds tens of thousands of names.
 pub const SCRIPT_RECOUNTED_BYTES_MAX: usize = 1024 * 1024;

@@ -6,7 +6,7 @@
 //! | request field | meaning |
 //! |---|---|
 //! | kind (u8) | 0: channels, 1: patterns, 2: shard channels |
-//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Glob`, 2 `ChannelList`, 3 `ForScript`, 4 `WithListing` |
+//! | filter (u8) | [`NameFilter`]: 0 is `All`, 1 `Glob`, 2 `ChannelList`, 3 `ForScript`, 4 and 5 `WithListing` |
 //! | names | the filter's glob pattern or channel names, each as a length (u32) followed by its bytes |
 //!
 //! The response has, for each name: the subscriber count (u64), the name's length (u32), and the name.
@@ -17,6 +17,7 @@ use std::hash::{DefaultHasher, Hasher};
 use bytes::BufMut;
 
 use crate::base::payload::Payload;
+use crate::command::subscriber_counts::Listing;
 use crate::net::resp::Reply;
 
 use super::subscriptions::SubscriptionKind;
@@ -39,8 +40,8 @@ pub enum NameFilter {
     /// The listed channels, to which a script may publish. All kinds of subscription are counted, and the keys of the
     /// response are built by [`SubscriberCountKind::key`](crate::command::subscriber_counts::SubscriberCountKind::key).
     ForScript(Vec<Vec<u8>>),
-    /// Like `ForScript`, and all subscriptions if they are few. From cluster version 5.
-    WithListing(Vec<Vec<u8>>),
+    /// Like `ForScript`, and all subscriptions if the listing holds them. From cluster version 5.
+    WithListing(Vec<Vec<u8>>, Listing),
 }
 
 /// The number of subscribers of each channel or pattern.
@@ -90,7 +91,7 @@ impl CountsQuery {
     pub fn is_for_script(&self) -> bool {
         matches!(
             self.filter,
-            NameFilter::ForScript(_) | NameFilter::WithListing(_)
+            NameFilter::ForScript(_) | NameFilter::WithListing(..)
         )
     }
 
@@ -104,11 +105,12 @@ impl CountsQuery {
             }
             NameFilter::ChannelList(names)
             | NameFilter::ForScript(names)
-            | NameFilter::WithListing(names) => {
+            | NameFilter::WithListing(names, _) => {
                 out.put_u8(match self.filter {
                     NameFilter::ChannelList(_) => 2,
                     NameFilter::ForScript(_) => 3,
-                    _ => 4,
+                    NameFilter::WithListing(_, Listing::Short) => 4,
+                    _ => 5,
                 });
                 names.iter().for_each(|name| put_length_prefixed(out, name));
             }
@@ -126,7 +128,7 @@ impl CountsQuery {
         let filter = match bytes.read_u8()? {
             0 => NameFilter::All,
             1 => NameFilter::Glob(take_length_prefixed(&mut bytes)?),
-            code @ 2..=4 => {
+            code @ 2..=5 => {
                 let mut names = Vec::new();
                 while !bytes.is_empty() {
                     names.push(take_length_prefixed(&mut bytes)?);
@@ -134,7 +136,8 @@ impl CountsQuery {
                 match code {
                     2 => NameFilter::ChannelList(names),
                     3 => NameFilter::ForScript(names),
-                    _ => NameFilter::WithListing(names),
+                    4 => NameFilter::WithListing(names, Listing::Short),
+                    _ => NameFilter::WithListing(names, Listing::Full),
                 }
             }
             _ => return None,
@@ -148,6 +151,10 @@ impl ChannelCounts {
     /// same channel twice.
     pub fn set(&mut self, name: &[u8], count: u64) {
         self.0.insert(name.to_vec(), count);
+    }
+
+    pub fn contains(&self, name: &[u8]) -> bool {
+        self.0.contains_key(name)
     }
 
     pub fn remove(&mut self, name: &[u8]) {
@@ -180,7 +187,7 @@ impl ChannelCounts {
             NameFilter::All | NameFilter::Glob(_) => Reply::bulks(self.0.keys().cloned()),
             NameFilter::ChannelList(names)
             | NameFilter::ForScript(names)
-            | NameFilter::WithListing(names) => {
+            | NameFilter::WithListing(names, _) => {
                 let pairs = names.iter().flat_map(|name| {
                     let count = self.0.get(name).copied().unwrap_or(0);
                     [Reply::bulk_owned(name.clone()), Reply::Int(count as i64)]
@@ -232,7 +239,7 @@ mod tests {
             ),
             (
                 SubscriptionKind::Channel,
-                NameFilter::WithListing(names.clone()),
+                NameFilter::WithListing(names.clone(), Listing::Full),
             ),
         ] {
             let query = CountsQuery { kind, filter };

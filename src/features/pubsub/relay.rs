@@ -30,13 +30,14 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
     PUBLISH_REORDER_TIMEOUT_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS,
+    SUBSCRIBER_LISTING_TIMEOUT_MS,
 };
-use crate::command::subscriber_counts::SubscriberCountKind;
+use crate::command::subscriber_counts::{Listing, SubscriberCountKind};
 use crate::raft::response::{error, ok, parse_ok};
 use crate::raft::{CallError, Group, PeerCall, Transport};
 use crate::rt::{self, Parker, net};
 
-use super::channel_counts::{ChannelCounts, CountsQuery};
+use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter};
 use super::gap::Gap;
 use super::peer_queue::{PeerMessageQueue, PublishOutcomes, RpcOutcome, SharedBatch};
 use super::progress::PublishProgress;
@@ -362,25 +363,34 @@ impl Relay {
     /// Collects subscriber counts from the nodes that respond in time. A script's query also reports how many nodes did
     /// not respond, and skips nodes known to be unresponsive.
     pub async fn channel_counts(&self, query: CountsQuery) -> ChannelCounts {
-        let mut request = vec![PeerCall::ChannelCounts as u8];
-        query.encode(&mut request);
-        let request = Bytes::from(request);
         self.expect_script_messages(&query);
         let is_for_script = query.is_for_script();
-        let timeout = Duration::from_millis(match is_for_script {
+        let timeout_ms = match is_for_script {
             true => SUBSCRIBER_COUNT_TIMEOUT_MS,
             false => PUBLISH_TIMEOUT_MS,
-        });
+        };
+        // A full listing can take long, so a short one first shows that the node responds and has more.
+        let short_query = match &query.filter {
+            NameFilter::WithListing(names, Listing::Full) => Some(CountsQuery {
+                kind: query.kind,
+                filter: NameFilter::WithListing(names.clone(), Listing::Short),
+            }),
+            _ => None,
+        };
         let query_peer = async |peer: Rc<Peer>| -> Option<ChannelCounts> {
             if is_for_script && !peer.queue.borrow().is_responsive() {
                 return None;
             }
-            let call = self.transport.call(&peer.address, request.clone());
-            let response = net::with_timeout(timeout, call).await;
-            if is_for_script && response.is_none() {
-                self.with_queue(&peer, PeerMessageQueue::mark_suspect);
+            let first = short_query.as_ref().unwrap_or(&query);
+            let counts = self.query_peer(&peer, first, timeout_ms).await?;
+            let incomplete = SubscriberCountKind::ListingIncomplete.key(b"");
+            match short_query.is_some() && counts.contains(&incomplete) {
+                true => {
+                    self.query_peer(&peer, &query, SUBSCRIBER_LISTING_TIMEOUT_MS)
+                        .await
+                }
+                false => Some(counts),
             }
-            ChannelCounts::decode(parse_ok(&response?.ok()?)?)
         };
         let mut all = ChannelCounts::default();
         for result in futures::future::join_all(self.peers().into_iter().map(query_peer)).await {
@@ -393,6 +403,23 @@ impl Relay {
             }
         }
         all
+    }
+
+    async fn query_peer(
+        &self,
+        peer: &Peer,
+        query: &CountsQuery,
+        timeout_ms: u64,
+    ) -> Option<ChannelCounts> {
+        let call = self.transport.call_with_encoder(&peer.address, |request| {
+            request.push(PeerCall::ChannelCounts as u8);
+            query.encode(request);
+        });
+        let response = net::with_timeout(Duration::from_millis(timeout_ms), call).await;
+        if query.is_for_script() && response.is_none() {
+            self.with_queue(peer, PeerMessageQueue::mark_suspect);
+        }
+        ChannelCounts::decode(parse_ok(&response?.ok()?)?)
     }
 }
 

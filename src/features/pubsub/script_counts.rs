@@ -7,7 +7,7 @@
 use crate::catalog::{Catalog, Feature};
 use crate::client::{Client, PendingSubscriberCounts};
 use crate::command::session::Transaction;
-use crate::command::subscriber_counts::NeededCounts;
+use crate::command::subscriber_counts::{Listing, NeededCounts};
 use crate::command::{Group, Spec, by_id, decode_queued_command, mutation, subscriber_counts};
 use crate::net::resp::Args;
 
@@ -85,11 +85,15 @@ impl PubSub {
         });
         channels.sort_unstable();
         channels.dedup();
+        let listing = match client.script.is_encoding && needed < NeededCounts::AllInFirstRun {
+            true => Listing::Short,
+            false => Listing::Full,
+        };
         let query = CountsQuery {
             kind: SubscriptionKind::Channel,
             filter: match needed {
-                NeededCounts::All => NameFilter::WithListing(channels),
-                _ => NameFilter::ForScript(channels),
+                NeededCounts::None | NeededCounts::Named => NameFilter::ForScript(channels),
+                _ => NameFilter::WithListing(channels, listing),
             },
         };
         let cores: Vec<usize> = self.subscriptions.filter().subscribed_cores().collect();
@@ -100,11 +104,19 @@ impl PubSub {
                 Some(subscriber_counts::encode(
                     self.channel_counts(&query).iter(),
                     &client.script.channels_to_recount,
+                    listing,
                 )),
             ),
             false => (send_query(query, cores), None),
         };
-        client.subscriber_counts = Some(PendingSubscriberCounts { query_id, counts }.into());
+        client.subscriber_counts = Some(
+            PendingSubscriberCounts {
+                query_id,
+                listing,
+                counts,
+            }
+            .into(),
+        );
         is_local
     }
 
@@ -115,7 +127,7 @@ impl PubSub {
         spec: &Spec,
         args: Args<'_>,
     ) -> bool {
-        self.publish_detector.needed_counts(catalog, spec, args) == NeededCounts::All
+        self.publish_detector.needed_counts(catalog, spec, args) >= NeededCounts::All
     }
 
     /// Whether any core of this node has a subscriber.
@@ -140,7 +152,11 @@ impl ChannelCounts {
             .filter(|pending| pending.query_id == query_id)
         {
             let recounted = &client.script.channels_to_recount;
-            pending.counts = Some(subscriber_counts::encode(self.iter(), recounted));
+            pending.counts = Some(subscriber_counts::encode(
+                self.iter(),
+                recounted,
+                pending.listing,
+            ));
         }
     }
 }

@@ -9,7 +9,7 @@ use indexmap::IndexSet;
 use crate::base::glob::{self, PatternError};
 use crate::base::shrink::ShrinkIfSparse;
 use crate::base::slot::slot_of;
-use crate::command::subscriber_counts::{SubscriberCountKind, fits_in_listing};
+use crate::command::subscriber_counts::{Listing, SubscriberCountKind};
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter, SubscriptionStats};
 use super::gap::Gap;
@@ -303,14 +303,15 @@ impl Subscriptions {
         counts
     }
 
-    /// Like [`Subscriptions::counts_for_script`], and lists the subscriptions of each kind that has few.
-    fn counts_with_listing(&self, channels: &[Vec<u8>]) -> ChannelCounts {
+    /// Like [`Subscriptions::counts_for_script`], and lists the subscriptions of each kind that `listing` holds.
+    fn counts_with_listing(&self, channels: &[Vec<u8>], listing: Listing) -> ChannelCounts {
         fn list<'s, N: Iterator<Item = (&'s Arc<[u8]>, &'s SubscriberIds)>>(
             counts: &mut ChannelCounts,
+            listing: Listing,
             kind: SubscriberCountKind,
             names: impl Fn() -> N,
         ) {
-            if !fits_in_listing(names().map(|(name, _)| &**name)) {
+            if !listing.holds(names().map(|(name, _)| &**name)) {
                 return counts.set(&SubscriberCountKind::ListingIncomplete.key(b""), 1);
             }
             counts.remove(&kind.uncounted_kind().key(b""));
@@ -320,9 +321,11 @@ impl Subscriptions {
         }
         use SubscriberCountKind::{Channel, Pattern, ShardChannel};
         let mut counts = self.counts_for_script(channels);
-        list(&mut counts, Channel, || self.channels.iter());
-        list(&mut counts, Pattern, || self.patterns.iter());
-        list(&mut counts, ShardChannel, || self.shard_channels.iter());
+        list(&mut counts, listing, Channel, || self.channels.iter());
+        list(&mut counts, listing, Pattern, || self.patterns.iter());
+        list(&mut counts, listing, ShardChannel, || {
+            self.shard_channels.iter()
+        });
         counts
     }
 
@@ -355,7 +358,9 @@ impl Subscriptions {
         };
         match &query.filter {
             NameFilter::ForScript(channels) => return self.counts_for_script(channels),
-            NameFilter::WithListing(channels) => return self.counts_with_listing(channels),
+            NameFilter::WithListing(channels, listing) => {
+                return self.counts_with_listing(channels, *listing);
+            }
             NameFilter::All => exact.iter().for_each(|(name, ids)| add(name, ids)),
             NameFilter::Glob(pattern) => {
                 let Ok(pattern) = glob::Pattern::new(pattern, false) else {

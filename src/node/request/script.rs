@@ -84,25 +84,28 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        let mut is_worth_waiting = !client.script.is_pipelining(self.now_ms);
-        if !is_worth_waiting
+        let may_be_provisional = self.catalog.supports(Feature::ProvisionalScripts)
+            && client.session.reply_mode == ReplyMode::On
+            && client.session.transaction.is_none()
+            && args.wire_len() <= SCRIPT_PROVISIONAL_BYTES_MAX;
+        let mut is_provisional = may_be_provisional && !client.script.is_pipelining(self.now_ms);
+        if may_be_provisional
+            && !is_provisional
             && self
                 .outbox
                 .pubsub
                 .uses_computed_channel(&self.catalog, spec, args)
         {
-            if !self.count_subscribers(client, id, Scripts::Single(spec, args)) {
+            client.script.is_encoding = true;
+            let is_counted = self.count_subscribers(client, id, Scripts::Single(spec, args));
+            client.script.is_encoding = false;
+            if !is_counted {
                 return Flow::Retry;
             }
             let counts = client.subscriber_counts.as_ref();
             let counts = counts.and_then(|pending| pending.counts.as_deref());
-            is_worth_waiting = counts.is_some_and(may_need_recount);
+            is_provisional = counts.is_some_and(may_need_recount);
         }
-        let is_provisional = self.catalog.supports(Feature::ProvisionalScripts)
-            && client.session.reply_mode == ReplyMode::On
-            && client.session.transaction.is_none()
-            && is_worth_waiting
-            && args.wire_len() <= SCRIPT_PROVISIONAL_BYTES_MAX;
         let seq = client.next_reply_seq();
         client.script.is_encoding = is_provisional;
         let flow = self.route_by_placement(client, request, durability);
@@ -114,6 +117,7 @@ impl Engine {
                 args: OwnedArgs::new(args.iter_from(0)),
                 durability,
                 reruns: self.outbox.scripts.reruns.clone(),
+                is_recounted: false,
             };
             client.script.keep(script.into(), Some(seq));
         }
@@ -131,19 +135,29 @@ impl Engine {
             let Some(client) = clients.client(id) else {
                 continue;
             };
-            let Some(script) = client.script.take_rerun() else {
+            let Some(mut script) = client.script.take_rerun() else {
                 continue;
             };
             let (spec, args) = (script.spec, script.args.args());
-            if self.route_by_placement(client, Request { id, spec, args }, script.durability)
-                == Flow::Retry
-            {
+            // The second run may name other channels than the first. A third then gets all counts.
+            let is_provisional =
+                !script.is_recounted && !client.script.channels_to_recount.is_empty();
+            let seq = client.next_reply_seq();
+            client.script.is_encoding = is_provisional;
+            let flow =
+                self.route_by_placement(client, Request { id, spec, args }, script.durability);
+            client.script.is_encoding = false;
+            if flow == Flow::Retry {
                 client.script.keep(script, None);
                 self.outbox.scripts.reruns.borrow_mut().push(id);
             } else {
                 client.subscriber_counts = None;
                 client.script.channels_to_recount = Vec::new();
                 has_sent = true;
+                if is_provisional && flow == Flow::Continue && client.awaits_reply(seq) {
+                    script.is_recounted = true;
+                    client.script.keep(script, Some(seq));
+                }
             }
         }
         has_sent

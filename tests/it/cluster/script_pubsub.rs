@@ -148,6 +148,57 @@ fn a_script_counts_a_computed_channel_among_thousands() {
 }
 
 #[test]
+fn a_script_that_cannot_run_twice_counts_a_computed_channel_among_thousands() {
+    const SEND: &str = "return(redis.call('publish','user:'..ARGV[1],'m'))";
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 4, 2]);
+    cluster.bootstrap(3);
+    let channels = Vec::from_iter((0..3000).map(|user| format!("SUBSCRIBE user:{user}")));
+    let _subscribers = [0, 1, 2].map(|node| {
+        let mut subscriber = cluster.connect(node);
+        subscriber.pipeline(&channels).unwrap();
+        subscriber
+    });
+    let _pattern = subscribe(cluster.connect(1), "PSUBSCRIBE user:7*");
+    let mut client = cluster.connect(cluster.follower());
+    let mut last_reply =
+        |lines: &[&str]| format_reply(client.pipeline(lines).unwrap().last().unwrap());
+    let [known, unknown] = ["7", "ada"].map(|user| format!("EVAL {SEND} 0 {user}"));
+    assert_eq!(last_reply(&["MULTI", &known, &unknown, "EXEC"]), "[:4 :0]");
+    assert_eq!(
+        last_reply(&[&format!("WITH ONCE first 60000 {known}")]),
+        ":4"
+    );
+    let read = "EVAL_RO return(redis.call('pubsub','numsub','user:'..8,'user:'..'x')) 0";
+    assert_eq!(last_reply(&[read]), "[user:8 :3 user:x :0]");
+    // The first run guesses 1 for `user:7`, so only the second names `user:40`.
+    let chained =
+        "EVAL return(redis.call('publish','user:'..10*redis.call('publish','user:'..7,'m'),'m')) 0";
+    assert_eq!(last_reply(&[chained]), ":3");
+    let store = "redis.call('set','heard',redis.call('publish','user:'..7,'m'))";
+    let silent = [&["CLIENT", "REPLY", "SKIP"][..], &["EVAL", store, "0"]];
+    client.send(&silent.map(command).concat()).unwrap();
+    assert_eq!(client.run("GET heard"), bulk("4"));
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn a_count_that_needs_too_long_a_listing_is_refused_without_effect() {
+    let server = Server::with_cores(1, &["--client-output-buffer-limit", "pubsub 0 0 0"]);
+    let connect = || Connection::open(server.port(), crate::kit::TEST_TIMEOUT).unwrap();
+    let (mut subscriber, mut client) = (connect(), connect());
+    for number in 0..33 {
+        let name = format!("{number}{}", "x".repeat(1 << 20));
+        subscriber.call(&["SUBSCRIBE", &name]).unwrap();
+    }
+    let send = "EVAL redis.call('incr','n');return(redis.call('publish','user:'..7,'m')) 0";
+    let replies = client
+        .pipeline(&["MULTI", send, "EXEC", "GET n", send])
+        .unwrap();
+    assert!(format_reply(&replies[2]).contains("too many subscriptions"));
+    assert_eq!(replies[3..], [Value::Nil, integer(0)]);
+}
+
+#[test]
 fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
     const ROUNDS: i64 = 100;
     let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[1, 4, 1]);
