@@ -20,6 +20,7 @@ pub struct Backlog {
     /// The next `dated_bytes` of requests had arrived by `dated_ms`, on the monotonic clock.
     dated_bytes: usize,
     dated_ms: u64,
+    dated_count: u64,
     /// Why and when a write was refused that the backlog has waited behind.
     refusal: Option<Box<(Unavailable, u64)>>,
 }
@@ -30,7 +31,18 @@ impl Backlog {
     pub fn on_postponed(&mut self, bytes: usize) {
         if self.dated_bytes == 0 {
             (self.dated_bytes, self.dated_ms) = (bytes, clock::monotonic_ms());
+            self.dated_count += 1;
         }
+    }
+
+    /// A number that the next request shares with those that have arrived when it first has to wait.
+    pub fn batch_number(&self) -> u64 {
+        self.dated_count + u64::from(!self.is_dated())
+    }
+
+    /// Whether the next request is known to have waited.
+    pub fn is_dated(&self) -> bool {
+        self.dated_bytes > 0
     }
 
     #[inline]

@@ -40,6 +40,7 @@ use super::request::{Flow, is_seq_before};
 use super::script_attempt::ScriptAttempt;
 use super::source_link::SourceLinkStatus;
 use super::splices::ZeroCopyValues;
+use super::subscribe_start::SubscribeStart;
 use super::view::ClientView;
 
 mod repetition;
@@ -160,6 +161,7 @@ pub struct Client {
     pub subscriber_counts: Option<Box<PendingSubscriberCounts>>,
     /// When a subscribe command of this client first had to wait for the log replay at startup, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
+    pub subscribe_start: Option<Box<SubscribeStart>>,
     /// Encoded push messages, held back while a transaction executes.
     deferred_pushes: Vec<u8>,
     /// A buffer for encoding out-of-order replies. Empty between calls.

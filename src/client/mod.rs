@@ -20,6 +20,7 @@ mod request;
 mod script_attempt;
 mod source_link;
 mod splices;
+mod subscribe_start;
 mod view;
 
 pub use backlog::Backlog;
@@ -37,4 +38,5 @@ pub use source_link::{
     SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,
 };
 pub use splices::ZeroCopyValues;
+pub use subscribe_start::SubscribeStart;
 pub use view::ClientView;

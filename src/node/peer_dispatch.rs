@@ -105,6 +105,9 @@ impl PeerDispatcher {
             PeerCall::WaitForScriptMessages => {
                 or_truncated_request_error(rpc.relay.handle_after_script(&request[1..]))
             }
+            PeerCall::WaitForQueuedMessages => {
+                Box::pin(rpc.relay.clone().handle_wait_for_queue(from))
+            }
             PeerCall::EventualConsistencySync => rpc.eventual.clone().serve(from, body()),
 
             PeerCall::GroupReports

@@ -46,3 +46,15 @@ pub const DROPPED_CHANNEL_NAMES_RETRY_BYTES_MAX: usize = 1024;
 /// How long `SUBSCRIBE` on a newly started node waits for the leader to report the log index at which the node's replay
 /// of old entries ends. It is long enough for a few elections.
 pub const SUBSCRIBE_REPLAY_WAIT_MS: u64 = 2000;
+
+/// How long `SUBSCRIBE` waits for a read index, counted from the loss of the quorum if that was earlier. It is long
+/// enough for a few elections.
+pub const SUBSCRIBE_LEADER_WAIT_MS: u64 = 2000;
+
+/// The pause between its requests for that index.
+pub const SUBSCRIBE_READ_INDEX_RETRY_MS: u64 = 10;
+
+/// How long a node tries to send its queued messages to one that is about to confirm a subscription. That one waits for
+/// [`SUBSCRIBER_COUNT_TIMEOUT_MS`].
+pub const SUBSCRIBE_QUEUE_WAIT_MS: u64 = 500;
+const _: () = assert!(SUBSCRIBE_QUEUE_WAIT_MS < SUBSCRIBER_COUNT_TIMEOUT_MS);

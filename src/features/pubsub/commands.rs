@@ -15,6 +15,7 @@ use crate::net::resp::{Error, Reply};
 
 use super::channel_counts::{CountsQuery, NameFilter};
 use super::exchange::{PubSub, PublishScope};
+use super::late_starts::LogPoint;
 use super::pending::Publisher;
 use super::subscriptions::SubscriptionKind;
 
@@ -52,9 +53,18 @@ impl PubSub {
         if !self.can_change_subscriptions(client) || self.must_wait_for_replay_end(client) {
             return Ok(Flow::Retry);
         }
+        let late_start = client.subscribe_start.as_ref().and_then(|start| {
+            Some(LogPoint {
+                group_changes: start.group_changes,
+                index: start.read_index?,
+            })
+        });
         for name in request.args.iter_from(1) {
             if self.subscriptions.subscribe(request.id, kind, name)? {
                 update_subscription_usage(client, kind, name, true);
+                if let Some(start) = late_start {
+                    (self.subscriptions.late_starts).insert(request.id, kind, name, start);
+                }
             }
             confirm_subscription_change(client, request, kind, Reply::bulk(name));
         }

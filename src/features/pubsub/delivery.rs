@@ -111,6 +111,7 @@ impl PubSub {
                 self.receive_peer_batch(&commands, &PeerBatch::new(messages, response));
             }
         }
+        drop(inbox.barriers);
         Some(inbox.queries)
     }
 

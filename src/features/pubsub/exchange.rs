@@ -20,6 +20,7 @@ use crate::rt::per_core::PerCore;
 
 use super::channel_counts::{ChannelCounts, CountsQuery, SubscriptionStats};
 use super::gap::Gap;
+use super::late_starts::LogPoint;
 use super::notifications::NotificationSettings;
 use super::pending::{PeerBatch, PendingPublishes, Publisher};
 use super::progress::{PublishProgress, ReplayStatus};
@@ -27,7 +28,7 @@ use super::publish_batch::{PublishAck, PublishBatch, for_each_publish_command};
 use super::pushes::PushQueue;
 use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{SubscriptionKind, Subscriptions};
 
 /// Where a message is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,6 +185,20 @@ impl PubSub {
         self.progress.set_replay_end_index(index);
     }
 
+    pub fn knows_replay_end(&self) -> bool {
+        self.progress.knows_replay_end()
+    }
+
+    /// Called when this core's shard follows a split into another Raft group.
+    pub fn on_group_change(&self) {
+        self.progress.record_group_change();
+    }
+
+    /// A number that changes with the node's Raft group.
+    pub fn group_changes(&self) -> u64 {
+        self.progress.group_changes()
+    }
+
     /// Unsubscribes connection `id`. Its subscriptions are removed later by [`PubSub::clean_up`].
     pub fn remove_client(&mut self, id: u64) {
         self.subscriptions.remove_client(id);
@@ -234,7 +249,7 @@ impl PubSub {
             None => 0,
         };
         let parts = (spec.id == SPUBLISH_ID, args.get(1), args.get(2));
-        let (receivers, missing) = self.fan_out(parts, scope, |published| {
+        let (receivers, missing) = self.fan_out(parts, 0, scope, |published| {
             published.add(sequence, spec, args);
         });
         match publisher {
@@ -287,7 +302,7 @@ impl PubSub {
         match self.entry_replay_status {
             ReplayStatus::Replayed => {}
             ReplayStatus::Live if self.has_local_capacity() => {
-                self.fan_out(parts, PublishScope::Node, add);
+                self.fan_out(parts, self.entry_index, PublishScope::Node, add);
             }
             ReplayStatus::Live | ReplayStatus::Uncertain => self.drop_message(parts.0, parts.1),
         }
@@ -347,20 +362,22 @@ impl PubSub {
 
     /// Queues a message for this core's subscribers, and calls `add` to append it to the batch of each other core that
     /// may have subscribers, and to the batch for other nodes. Returns this core's receiver count and the number of
-    /// batches that the message was added to.
+    /// batches that the message was added to. `log_index` is that of the message's Raft log entry, or 0.
     #[inline]
     fn fan_out(
         &mut self,
         (is_shard_channel, channel, message): (bool, &[u8], &[u8]),
+        log_index: u64,
         scope: PublishScope,
         add: impl Fn(&mut PublishBatch),
     ) -> (u64, usize) {
-        let receivers = self.queue_for_subscribers(is_shard_channel, channel, message);
+        let receivers = self.queue_for_subscribers(is_shard_channel, channel, message, log_index);
         let mut others = 0;
         if self.batches_for_cores.core_count() > 1 {
             for core in self.other_cores_for(is_shard_channel, channel).iter() {
-                self.core_in_flight_bytes +=
-                    add_and_count_bytes(self.batches_for_cores.add_to(core), &add);
+                let batch = self.batches_for_cores.add_to(core);
+                self.core_in_flight_bytes += add_and_count_bytes(batch, &add);
+                batch.set_log_index(log_index);
                 others += 1;
             }
         }
@@ -387,18 +404,34 @@ impl PubSub {
         is_shard_channel: bool,
         channel: &[u8],
         message: &[u8],
+        log_index: u64,
     ) -> u64 {
         let (pushes, mut receivers) = (&mut self.pushes, 0);
-        self.subscriptions
-            .for_each_match(is_shard_channel, channel, |pattern, ids| {
-                receivers += ids.len() as u64;
-                let ids = ids.iter().copied();
-                match pattern {
-                    Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
-                    None if is_shard_channel => pushes.add(&[b"smessage", channel, message], ids),
-                    None => pushes.add(&[b"message", channel, message], ids),
-                }
-            });
+        let (subscriptions, progress) = (&self.subscriptions, &self.progress);
+        subscriptions.for_each_match(is_shard_channel, channel, |pattern, ids| {
+            receivers += ids.len() as u64;
+            let (kind, parts): (_, &[&[u8]]) = match pattern {
+                Some(pattern) => (
+                    SubscriptionKind::Pattern,
+                    &[b"pmessage", pattern, channel, message],
+                ),
+                None if is_shard_channel => (
+                    SubscriptionKind::ShardChannel,
+                    &[b"smessage", channel, message],
+                ),
+                None => (SubscriptionKind::Channel, &[b"message", channel, message]),
+            };
+            let starts = (log_index > 0).then(|| subscriptions.late_starts.get(kind, parts[1]));
+            let Some(starts) = starts.flatten() else {
+                return pushes.add(parts, ids.iter().copied());
+            };
+            let entry = LogPoint {
+                group_changes: progress.group_changes(),
+                index: log_index,
+            };
+            let is_due = |id: &u64| !starts.get(id).is_some_and(|start| start.covers(entry));
+            pushes.add(parts, ids.iter().copied().filter(is_due));
+        });
         receivers
     }
 
@@ -409,9 +442,14 @@ impl PubSub {
             ..PublishAck::default()
         };
         let mut sequences = published.sequences.iter();
+        let mut log_indexes = published.log_indexes.iter().copied();
         for_each_publish_command(&published.commands, |spec, args| {
-            let count =
-                self.queue_for_subscribers(spec.id == SPUBLISH_ID, args.get(1), args.get(2));
+            let count = self.queue_for_subscribers(
+                spec.id == SPUBLISH_ID,
+                args.get(1),
+                args.get(2),
+                log_indexes.next().unwrap_or(0),
+            );
             if let Some(sequence @ 1..) = sequences.next() {
                 ack.counts.push((*sequence, count));
             }

@@ -9,7 +9,8 @@
 //! Invariants
 //! - The messages of one publisher reach each subscriber in order, because every route between them is a single FIFO
 //!   queue.
-//! - A confirmed subscription gets every later message, published on any core.
+//! - A confirmed subscription gets every later message, published on any core. It gets no earlier one, as far as a
+//!   leader and the other nodes respond (`node/request/subscribe.rs`).
 //! - No message follows the confirmation of `UNSUBSCRIBE`.
 //! - Nothing waits for a subscriber. A slow subscriber is disconnected, even in the middle of a message.
 //! - Publishers are throttled when a responsive core or node falls behind. If a message is dropped nevertheless, its
@@ -17,7 +18,7 @@
 //! - Publishing examines only the channel's subscribers, and the patterns whose literal prefix matches the channel.
 //!
 //! Output buffer limits are enforced in `server`. Nodes do not exchange subscriptions: every message goes to every
-//! node, which is still cheaper than a replicated write. Skipping nodes would require each `SUBSCRIBE` to wait for all
+//! node, which is still cheaper than a replicated write. Skipping nodes would make each `SUBSCRIBE` depend on all
 //! other nodes.
 
 mod channel_counts;
@@ -25,6 +26,7 @@ mod commands;
 mod delivery;
 mod exchange;
 mod gap;
+mod late_starts;
 mod notifications;
 mod patterns;
 mod peer_queue;

@@ -16,6 +16,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -93,6 +94,8 @@ pub struct PeerMessageQueue {
     serves_scripts: bool,
     queue: VecDeque<QueuedBatch>,
     queued_bytes: usize,
+    /// How many batches have left the queue.
+    popped_count: u64,
     gap: Option<Gap>,
     /// The Raft log index of the last script whose messages the node was asked to deliver first.
     script_log_index: u64,
@@ -169,6 +172,7 @@ impl PeerMessageQueue {
             serves_scripts: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
+            popped_count: 0,
             gap: None,
             script_log_index: 0,
             rpc_in_flight: None,
@@ -216,6 +220,11 @@ impl PeerMessageQueue {
     /// Called once the queue has been given the last message of this process.
     pub fn on_last_message(&mut self) {
         self.serves_scripts &= !self.queue.is_empty();
+    }
+
+    /// The numbers of the batches in the queue.
+    pub fn batch_numbers(&self) -> Range<u64> {
+        self.popped_count..self.popped_count + self.queue.len() as u64
     }
 
     /// The size of the queue, once publishers no longer count it as in flight.
@@ -279,6 +288,7 @@ impl PeerMessageQueue {
         let Some(mut queued) = self.queue.pop_front() else {
             return;
         };
+        self.popped_count += 1;
         self.queued_bytes -= queued.batch.size_bytes();
         match counts {
             Some(counts) => {

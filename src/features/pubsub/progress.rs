@@ -40,6 +40,8 @@ struct ProgressInner {
     published_script_index: AtomicU64,
     /// Log index of the last script whose messages have reached every core's queue.
     delivered_script_index: AtomicU64,
+    /// Changes before a shard applies an entry of another Raft group's log.
+    group_changes: AtomicU64,
 }
 
 impl Default for PublishProgress {
@@ -50,6 +52,7 @@ impl Default for PublishProgress {
             has_early_subscribers: false.into(),
             published_script_index: 0.into(),
             delivered_script_index: 0.into(),
+            group_changes: 0.into(),
         }))
     }
 }
@@ -95,6 +98,14 @@ impl PublishProgress {
     /// before any message that is published here from now on.
     pub fn published_script_index(&self) -> u64 {
         self.0.published_script_index.load(SeqCst)
+    }
+
+    pub(super) fn record_group_change(&self) {
+        self.0.group_changes.fetch_add(1, SeqCst);
+    }
+
+    pub(super) fn group_changes(&self) -> u64 {
+        self.0.group_changes.load(SeqCst)
     }
 
     pub fn delivered_script_index(&self) -> u64 {

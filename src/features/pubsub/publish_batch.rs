@@ -16,6 +16,9 @@ pub struct PublishBatch {
     pub sequences: Vec<u64>,
     /// The `PUBLISH` and `SPUBLISH` commands, encoded like commands in the Raft log (`command::mutation`).
     pub commands: Vec<u8>,
+    /// For another core: the index of each message's Raft log entry. It is 0, or missing at the end, for a message that
+    /// has none.
+    pub log_indexes: Vec<u64>,
     /// The messages come from a script replicated through the Raft log, which each replica runs itself. So only
     /// witnesses and the nodes of other Raft groups need this batch.
     pub is_for_non_replicas: bool,
@@ -34,6 +37,15 @@ impl PublishBatch {
     pub fn add_internal(&mut self, channel: &[u8], message: &[u8]) {
         self.sequences.push(0);
         mutation::write_slices(&mut self.commands, PUBLISH_ID, 0, 0, &[channel, message]);
+    }
+
+    /// Records the log entry of the message that was added last.
+    #[inline]
+    pub fn set_log_index(&mut self, index: u64) {
+        if index > 0 {
+            self.log_indexes.resize(self.sequences.len() - 1, 0);
+            self.log_indexes.push(index);
+        }
     }
 
     #[cold]

@@ -8,6 +8,7 @@
 //! | 11 channel counts | a query, see `channel_counts.rs` | the subscriber counts |
 //! | 14 gap | the channels on which messages for the receiver were dropped, see `gap.rs` | empty |
 //! | 15 after script | a Raft log index (u64) | empty; sent once the scripts' messages up to that index are delivered |
+//! | 120 queued | empty | empty; sent once the messages that are queued for the caller are delivered |
 //!
 //! At most one RPC per node is in flight; messages published meanwhile go into the next RPC. `peer_queue.rs` defines
 //! when publishers wait and when messages are dropped.
@@ -29,8 +30,8 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
-    PUBLISH_REORDER_TIMEOUT_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS,
-    SUBSCRIBER_LISTING_TIMEOUT_MS,
+    PUBLISH_REORDER_TIMEOUT_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBE_QUEUE_WAIT_MS,
+    SUBSCRIBER_COUNT_TIMEOUT_MS, SUBSCRIBER_LISTING_TIMEOUT_MS,
 };
 use crate::command::subscriber_counts::{Listing, SubscriberCountKind};
 use crate::raft::response::{error, ok, parse_ok};
@@ -43,6 +44,8 @@ use super::peer_queue::{PeerMessageQueue, PublishOutcomes, RpcOutcome, SharedBat
 use super::progress::PublishProgress;
 use super::publish_batch::PublishBatch;
 use super::subscriber_filter::SubscriberFilter;
+
+const POLL_INTERVAL: Duration = Duration::from_micros(250);
 
 /// Relays pub/sub messages between this node and the others. Runs on the core that runs Raft.
 pub struct Relay {
@@ -74,6 +77,8 @@ pub struct Inbox {
     pub peer_batches: Vec<(Bytes, oneshot::Sender<Bytes>)>,
     /// `PUBSUB` queries from other nodes.
     pub queries: Vec<(CountsQuery, PeerResponder)>,
+    /// Dropped by the event loop, which has then passed on the batches that other cores had sent for the relay.
+    pub barriers: Vec<oneshot::Sender<()>>,
 }
 
 /// The response channel for another node's query.
@@ -119,7 +124,7 @@ impl Relay {
         let inbox = self.inbox.borrow();
         let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped_count > 0;
         let has_messages = !inbox.peer_batches.is_empty() || !inbox.gaps.is_empty();
-        has_outcomes || has_messages || !inbox.queries.is_empty()
+        has_outcomes || has_messages || !inbox.queries.is_empty() || !inbox.barriers.is_empty()
     }
 
     /// The size of the messages for unresponsive nodes, whose queues share them.
@@ -323,10 +328,43 @@ impl Relay {
                 && filter.subscribed_cores().next().is_some()
                 && Instant::now() < deadline
             {
-                rt::sleep(Duration::from_micros(250)).await;
+                rt::sleep(POLL_INTERVAL).await;
             }
             ok()
         }))
+    }
+
+    /// Waits until the nodes that respond have delivered the messages that they have queued for this one.
+    pub async fn await_queued_messages(&self) {
+        let timeout = Duration::from_millis(SUBSCRIBER_COUNT_TIMEOUT_MS);
+        let ask = async |peer: Rc<Peer>| {
+            let request = Bytes::from_static(&[PeerCall::WaitForQueuedMessages as u8]);
+            let call = self.transport.call(&peer.address, request);
+            if net::with_timeout(timeout, call).await.is_none() {
+                self.with_queue(&peer, PeerMessageQueue::mark_suspect);
+            }
+        };
+        let mut peers = self.peers();
+        peers.retain(|peer| peer.queue.borrow().is_responsive());
+        futures::future::join_all(peers.into_iter().map(ask)).await;
+    }
+
+    /// Serves [`Relay::await_queued_messages`] for the node `from`.
+    pub async fn handle_wait_for_queue(self: Rc<Self>, from: u64) -> Bytes {
+        let (barrier, passed) = oneshot::channel();
+        self.inbox.borrow_mut().barriers.push(barrier);
+        self.parker.notify();
+        passed.await.ok();
+        let Some(peer) = self.peers.borrow().get(&from).cloned() else {
+            return ok();
+        };
+        let queued = || peer.queue.borrow().batch_numbers();
+        let deadline = Instant::now() + Duration::from_millis(SUBSCRIBE_QUEUE_WAIT_MS);
+        let end = queued().end;
+        while queued().start < end && Instant::now() < deadline {
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        ok()
     }
 
     /// Handles another node's messages. Responds once their receivers are counted.

@@ -13,6 +13,7 @@ use crate::command::subscriber_counts::{Listing, SubscriberCountKind};
 
 use super::channel_counts::{ChannelCounts, CountsQuery, NameFilter, SubscriptionStats};
 use super::gap::Gap;
+use super::late_starts::LateStarts;
 use super::patterns::Patterns;
 use super::subscriber_filter::{FilterWriter, SubscriberFilter};
 
@@ -43,6 +44,7 @@ pub(super) struct Subscriptions {
     /// Subscriptions of closed connections that are still in the maps above.
     pending_removal: Vec<(u64, SubscribedNames)>,
     filter: FilterWriter,
+    pub late_starts: LateStarts,
     /// The number of subscriptions that may receive keyspace notifications.
     pub notification_subscriptions: usize,
 }
@@ -68,6 +70,7 @@ impl Subscriptions {
             subscribed_at: HashMap::new(),
             pending_removal: Vec::new(),
             filter: filter.writer(core),
+            late_starts: LateStarts::default(),
             notification_subscriptions: 0,
         }
     }
@@ -136,6 +139,7 @@ impl Subscriptions {
     }
 
     fn remove_from_index(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
+        self.late_starts.remove(id, kind, name);
         self.notification_subscriptions -=
             usize::from(may_match_keyspace_notifications(kind, name));
         if kind == SubscriptionKind::Pattern {

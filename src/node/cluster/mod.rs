@@ -40,6 +40,7 @@ pub mod rpc;
 pub mod sentinel;
 pub mod settle;
 pub mod standalone;
+pub mod subscribe_rounds;
 mod time_estimate;
 pub mod topology;
 pub mod view;

@@ -76,6 +76,7 @@ use super::group_time::GroupTime;
 use super::info_requests::InfoRequests;
 use super::read_index::{PlainRequestTime, ReceivedReadIndex};
 use super::settle::SentCall;
+use super::subscribe_rounds::SubscribeRounds;
 
 pub(super) const NOT_LEADER: u8 = STATUS_REFUSED;
 const VOTER_UNREACHABLE: u8 = 4;
@@ -110,6 +111,7 @@ pub struct Rpc {
     pub leaving_learners: RefCell<Vec<u64>>,
     pub accepted_calls: AcceptedCalls,
     pub info_requests: InfoRequests,
+    pub subscribe_rounds: SubscribeRounds,
     /// The `cluster-version-max` setting, limited to what this build supports.
     pub version_max: Cell<u16>,
     pub last_read_index: Cell<ReceivedReadIndex>,

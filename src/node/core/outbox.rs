@@ -508,6 +508,9 @@ impl<C: Clients> Host for ShardHost<'_, C> {
     }
 
     fn on_slots_changed(&mut self, origin: ChangeOrigin, before: &Catalog, after: &Catalog) {
+        if after.group_id() != before.group_id() {
+            self.outbox.pubsub.on_group_change();
+        }
         // A learner that forks late has had its new group's first events from a stream, and now applies them itself.
         if after.is_cluster_scope() && after.group_id() != before.group_id() {
             self.outbox.announce_notification_gap();

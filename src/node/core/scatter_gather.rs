@@ -122,6 +122,8 @@ pub enum CoreRequest {
     Survey,
     /// Raft core: respond once a leader has confirmed its role, or the wait for one has timed out.
     AwaitLeader,
+    /// Raft core: catch up with the messages that were published so far.
+    SubscribeRound,
     /// Raft core: change the membership, transfer leadership or split the Raft group.
     ChangeCluster(ClusterChange),
     /// Raft core: run `RAFT MOVE`, `RETIRE` or `SLOTSIZES`.
@@ -200,6 +202,8 @@ pub enum CoreResponse {
     /// The keys of all groups, by database.
     KeyCounts(Result<Vec<KeyspaceInfo>, Failure>),
     Subscriptions(ChannelCounts),
+    /// `None` if no leader has given one.
+    ReadIndex(Option<u64>),
     Eventual(eventual::ReplicaResponse),
     Sync(SyncOutput),
     /// The status reply for a background operation.
@@ -394,6 +398,8 @@ pub enum Continuation {
     SubscriptionsForPeer(PeerResponder),
     /// Subscriber counts were collected for a script that may call `PUBLISH`. Dispatch the script again with them.
     SubscriberCounts,
+    /// A step for which a subscribe command waits.
+    Subscribe,
     /// `MONITOR`
     Monitor,
     /// `CLIENT TRACKING` with `REDIRECT`: dispatch the command again once the target connection is found.

@@ -193,6 +193,16 @@ impl RaftCore {
             .collect()
     }
 
+    /// For how long this node has been unable to get a read index, in ms.
+    pub fn read_outage_ms(&self) -> u64 {
+        let outages = &self.health.outages;
+        let unanswered_ms = outages.duration_ms(Wait::Step(Step::ReadIndex));
+        match unanswered_ms >= OUTAGE_REPORT_MS {
+            true => unanswered_ms,
+            false => outages.duration_ms(Wait::Quorum),
+        }
+    }
+
     /// Whether committed writes reach this node late or not at all.
     pub fn misses_entries(&self) -> bool {
         { self.cluster.as_ref() }.is_some_and(|cluster| cluster.rpc.misses_entries.get())

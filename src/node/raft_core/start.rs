@@ -38,6 +38,7 @@ use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions
 use crate::node::cluster::referral::Referrals;
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::standalone::StandaloneState;
+use crate::node::cluster::subscribe_rounds::SubscribeRounds;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::fence;
 use crate::node::health::SurveyCollector;
@@ -401,6 +402,7 @@ fn new_rpc(
         plain_request_time: Cell::default(),
         misses_entries: Cell::new(false),
         info_requests: InfoRequests::default(),
+        subscribe_rounds: SubscribeRounds::default(),
         version_max: Cell::new(version::FIRST),
         scripts: RefCell::default(),
     })

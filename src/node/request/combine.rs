@@ -86,10 +86,13 @@ impl Engine {
             return client.start_sync(gather.seq, started);
         }
         match &gather.continuation {
-            // For these two continuations, the client's request is still in the connection's input buffer, and is
+            // For these three continuations, the client's request is still in the connection's input buffer, and is
             // dispatched again.
             Continuation::SubscriberCounts => {
                 merge_subscriptions(&gather.responses).complete_script_counts(client, request_id)
+            }
+            Continuation::Subscribe => {
+                super::subscribe::on_step_done(self, client, request_id, &gather)
             }
             Continuation::FindClient => {
                 let found = payloads!(Client in &gather.responses).find_map(|found| *found);

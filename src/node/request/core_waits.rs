@@ -46,6 +46,11 @@ pub(in crate::node) fn poll_waits(engine: &mut Engine, clients: &mut impl Client
             _ => CoreResponse::Done(Ok(())),
         };
         let (core, id) = wait.requester;
+        // A subscribe command relies on the applied entries' messages being ahead of the response.
+        engine
+            .outbox
+            .pubsub
+            .send_to_cores(&mut engine.outbox.mailbox);
         engine.outbox.respond(core, id, response);
     }
 }

@@ -17,6 +17,7 @@ use crate::psync::{self, SyncRequest};
 use super::handlers::{SessionHandler, SessionHandlers};
 use super::peer_clients::requests_for_all;
 use super::scope::{must_wait_for_events, single_group_error};
+use super::subscribe::must_catch_up;
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("subscribe", |engine, client, request| {
@@ -97,7 +98,14 @@ fn subscribe(
     {
         return Flow::Retry;
     }
+    // A node that is starting has its own wait for a leader.
+    if engine.outbox.pubsub.knows_replay_end() && must_catch_up(engine, client, request) {
+        return Flow::Retry;
+    }
     let flow = engine.outbox.pubsub.subscribe(client, request, kind);
+    if !matches!(flow, Ok(Flow::Retry)) && !client.backlog.is_dated() {
+        client.subscribe_start = None;
+    }
     flow.unwrap_or_else(|error| engine.refuse(client, error))
 }
 

@@ -43,6 +43,7 @@ mod script;
 mod sentinel;
 mod session;
 mod statistics;
+mod subscribe;
 mod transaction;
 mod transaction_order;
 pub(in crate::node) mod user_lease;

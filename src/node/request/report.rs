@@ -250,6 +250,7 @@ impl Engine {
             | CoreRequest::Members
             | CoreRequest::Survey
             | CoreRequest::AwaitLeader
+            | CoreRequest::SubscribeRound
             | CoreRequest::KillPeerScripts { .. }
             | CoreRequest::Checkpoint(_)
             | CoreRequest::CancelCheckpoint
@@ -375,6 +376,7 @@ impl Engine {
             CoreRequest::AllNodes(request) => spawn_cluster_request(raft, request, respond),
             CoreRequest::SettleUsers => spawn_settlement(raft, respond),
             CoreRequest::Survey => spawn_survey(self, raft, clients, respond),
+            CoreRequest::SubscribeRound => super::subscribe::start_round(raft, respond),
             CoreRequest::AwaitLeader => sentinel::await_leader(raft, respond),
             CoreRequest::ChangeCluster(change) => spawn_cluster_change(raft, &change, respond),
             CoreRequest::Move(command) => spawn_move_command(raft, command, respond),

@@ -144,6 +144,8 @@ peer_calls! {
     /// Waits until the receiver has delivered the messages that scripts published up to a log index, so that later
     /// pub/sub messages cannot overtake them.
     WaitForScriptMessages = 15,
+    /// Waits until the receiver has delivered the pub/sub messages that it has queued for the caller.
+    WaitForQueuedMessages = 120,
 
     // features/eventual/sync/
     /// Synchronizes the eventually consistent databases.
@@ -272,6 +274,7 @@ mod tests {
             (110, PeerCall::QueryClients),
             (111, PeerCall::AttachRedirect),
             (112, PeerCall::PollRedirects),
+            (120, PeerCall::WaitForQueuedMessages),
         ];
         let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
         let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::kit::{Cluster, Connection, Value, eventually, integer};
+use super::broken_links::large_value;
+use crate::kit::{Cluster, Connection, Value, command, eventually, integer};
 
 /// A connection to `node` that is subscribed to `channel`.
 fn subscribe(cluster: &Cluster, node: usize, channel: &str) -> Connection {
@@ -135,20 +136,129 @@ fn a_stalled_node_does_not_block_publishers() {
     });
 }
 
+const SUBSCRIBE_COMMANDS: [[&str; 2]; 4] = [
+    ["SUBSCRIBE", "news"],
+    ["PSUBSCRIBE", "n*"],
+    ["SSUBSCRIBE", "news"],
+    ["SUBSCRIBE", "__keyevent@0__:set"],
+];
+
+/// Publishes `text` for each of [`SUBSCRIBE_COMMANDS`], through the log.
+fn publish_logged(connection: &mut Connection, text: &str) {
+    let script = "redis.call('publish', 'news', KEYS[1]) redis.call('spublish', 'news', KEYS[1])
+        redis.call('set', KEYS[1], 1)";
+    let reply = connection.call(&["EVAL", script, "1", text]);
+    assert_eq!(reply.unwrap(), Value::Nil);
+}
+
+fn next_text(subscriber: &mut Connection) -> String {
+    subscriber
+        .reply()
+        .unwrap()
+        .elements()
+        .last()
+        .unwrap()
+        .text()
+}
+
+#[test]
+fn a_subscriber_of_a_stalled_node_gets_no_message_from_before_it_subscribed() {
+    let settings = [
+        "--notify-keyspace-events",
+        "E$",
+        "--cluster-election-ms",
+        "5000",
+    ];
+    for is_witness in ["no", "yes"] {
+        let mut cluster = Cluster::on_loopback(3, &settings).with_cores(&[4, 1, 4]);
+        let peers = cluster.peers(3);
+        for (node, witness) in ["no", "no", is_witness].into_iter().enumerate() {
+            cluster.start(node, &["--cluster-peers", &peers, "--witness", witness]);
+        }
+        cluster.await_writable_voters(3);
+        let leader = cluster.leader();
+        let stalled = if leader == 2 { 0 } else { 2 };
+        // A witness has no keyspace notifications.
+        let commands = &SUBSCRIBE_COMMANDS[..4 - usize::from(is_witness == "yes")];
+        let mut subscribers = Vec::from_iter(commands.iter().map(|_| cluster.connect(stalled)));
+        let mut earlier = subscribe(&cluster, stalled, "news");
+        let mut publisher = cluster.connect(leader);
+        cluster.pause(stalled);
+        for _ in 0..3 {
+            publisher.run("PUBLISH news old");
+            publish_logged(&mut publisher, "old");
+        }
+        for (subscriber, words) in subscribers.iter_mut().zip(commands) {
+            subscriber.send(&command(words)).unwrap();
+        }
+        cluster.resume(stalled);
+        for subscriber in &mut subscribers {
+            assert_eq!(subscriber.reply().unwrap().elements()[2], integer(1));
+        }
+        publish_logged(&mut publisher, "new");
+        for subscriber in &mut subscribers {
+            assert_eq!(next_text(subscriber), "new");
+        }
+        let texts = [(); 7].map(|()| next_text(&mut earlier));
+        assert_eq!(texts, ["old", "old", "old", "old", "old", "old", "new"]);
+    }
+}
+
+/// The node gets read indexes, but no entries until it has confirmed the subscriptions.
+#[test]
+fn a_subscriber_of_a_lagging_node_skips_the_messages_of_earlier_entries() {
+    let settings = [
+        "--notify-keyspace-events",
+        "E$",
+        "--cluster-election-ms",
+        "5000",
+    ];
+    let Some(cluster) = Cluster::with_network(3, &settings) else {
+        return;
+    };
+    let mut cluster = cluster.with_cores(&[4]);
+    cluster.bootstrap(3);
+    let (leader, lagging) = (cluster.leader(), cluster.follower());
+    let mut earlier = subscribe(&cluster, lagging, "news");
+    let mut publisher = cluster.connect(leader);
+    cluster.network().drop_large_packets(leader, lagging);
+    publisher.run(&format!("SET large {}", large_value()));
+    publish_logged(&mut publisher, "old");
+    let mut subscribers = SUBSCRIBE_COMMANDS.map(|words| {
+        let mut subscriber = cluster.connect(lagging);
+        subscriber.call(&words).unwrap();
+        subscriber
+    });
+    earlier.run("SUBSCRIBE other");
+    cluster.network().heal();
+    publish_logged(&mut publisher, "new");
+    for subscriber in &mut subscribers {
+        assert_eq!(next_text(subscriber), "new");
+    }
+    assert_eq!([(); 2].map(|()| next_text(&mut earlier)), ["old", "new"]);
+}
+
+#[test]
+fn pubsub_works_without_a_quorum() {
+    let mut cluster = Cluster::start_three_nodes(&[]);
+    cluster.kill(1);
+    cluster.kill(2);
+    // The node disconnects subscribers every few seconds.
+    eventually("a subscriber to get a message", || {
+        let mut news = subscribe(&cluster, 0, "news");
+        cluster.connect(0).run("PUBLISH news text");
+        news.reply()
+            .is_ok_and(|message| message_payload(&message) == "text")
+    });
+}
+
 #[test]
 fn every_node_sends_keyspace_notifications_when_it_applies_a_write() {
     let cluster = Cluster::start_three_nodes(&["--notify-keyspace-events", "E$"]);
     let mut subscribers = [0, 1, 2].map(|node| subscribe(&cluster, node, "__keyevent@0__:set"));
     cluster.connect(1).run("SET told 1");
     for subscriber in &mut subscribers {
-        loop {
-            // A lagging node may still be applying the `kit:alive` writes of `Cluster::bootstrap`.
-            let key = message_payload(&subscriber.reply().unwrap());
-            if key != "kit:alive" {
-                assert_eq!(key, "told");
-                break;
-            }
-        }
+        assert_eq!(message_payload(&subscriber.reply().unwrap()), "told");
     }
 }
 

@@ -41,9 +41,8 @@ fn check_subscriber_counts(connect: impl Fn(usize) -> Connection) {
     let by_key = "return redis.call('publish', KEYS[1], 'm')";
     let computed = "return redis.call('PUBLISH', KEYS[1] .. 's', 'm')";
     let as_redisson = "return redis.call(ARGV[1], ARGV[2], 'm')";
-    // These two scripts use a separate channel, because a lagging node may apply them after the subscriptions below.
-    assert_eq!(eval(by_key, &["1", "early"]), ":0");
-    assert_eq!(eval(computed, &["1", "early"]), ":0");
+    assert_eq!(eval(by_key, &["1", "news"]), ":0");
+    assert_eq!(eval(computed, &["1", "new"]), ":0");
     // Use several subscribers per node, so that some are served by other cores than the client that runs the script.
     let mut plain: Vec<_> = (0..6)
         .map(|index| subscribe(connect(index % 3), "SUBSCRIBE news"))
