@@ -161,6 +161,8 @@ pub struct Client {
     pub subscriber_counts: Option<Box<PendingSubscriberCounts>>,
     /// When a subscribe command of this client first had to wait for the log replay at startup, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
+    /// The client has sent `PUBLISH`, so one of its remote requests may be a message.
+    pub has_published: bool,
     pub subscribe_start: Option<Box<SubscribeStart>>,
     /// Encoded push messages, held back while a transaction executes.
     deferred_pushes: Vec<u8>,

@@ -23,6 +23,11 @@ const MESSAGES_PER_LENGTH_CHECK: u8 = 16;
 /// order.
 pub trait Outbox<M> {
     fn send(&mut self, core: usize, message: M);
+
+    /// Like `send`, but a message to the sending core also keeps its order with those of other cores.
+    fn send_through_inbox(&mut self, core: usize, message: M) {
+        self.send(core, message);
+    }
 }
 
 struct Inbox<M> {
@@ -88,6 +93,11 @@ impl<M> Mesh<M> {
     pub fn send(&mut self, to: usize, message: M) {
         self.send_without_waking(to, message);
         self.wake(to);
+    }
+
+    /// Queues `message` for this core, behind those that other cores have sent it.
+    pub fn send_to_self(&mut self, message: M) {
+        self.inboxes[self.core].queue.push((self.core, message));
     }
 
     /// Has [`Mesh::flush`] wake core `to`.

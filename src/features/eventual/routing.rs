@@ -6,7 +6,9 @@ use crate::base::slot::{shard_of, slot_of};
 use crate::client::{
     Client, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command,
 };
-use crate::command::{Combine, Route, Spec, built_in_command, by_id, mutation, user_or_deny_all};
+use crate::command::{
+    Combine, Group, Route, Spec, built_in_command, by_id, mutation, user_or_deny_all,
+};
 use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, Span};
 use crate::shard::{Caller, CallerPath};
 
@@ -53,6 +55,13 @@ impl<H: Host> EventualRunner<'_, H> {
     #[inline]
     pub fn execute(&mut self, client: &mut Client, request: Request<'_>) -> Result<Flow, Error> {
         let Request { spec, args, .. } = request;
+        // A script's messages must not overtake those of its connection.
+        if client.has_published
+            && spec.group == Group::Scripting
+            && client.has_remote_request_in_flight()
+        {
+            return Ok(Flow::Retry);
+        }
         match self.target_cores(spec, args) {
             TargetCores::Core(core) if core == self.state.core => self.run_local(client, request),
             TargetCores::Core(_) if !client.read_window.has_capacity() => return Ok(Flow::Retry),

@@ -29,6 +29,7 @@ impl PubSub {
         {
             return Flow::Retry;
         }
+        client.has_published = true;
         let publisher = || Publisher::Client {
             id,
             seq: client.reserve_remote_reply(),

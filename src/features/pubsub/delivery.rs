@@ -135,8 +135,21 @@ impl PubSub {
         if let Some(gap) = self.unannounced_gap.take() {
             self.announce_gap(gap, out);
         }
+        self.send_batches(out);
+    }
+
+    /// Puts this core's batches into all inboxes as one step, so that every core gets those of two cores in one order.
+    fn send_batches(&mut self, out: &mut impl Outbox<Message>) {
+        let has_several = self
+            .batches_for_cores
+            .pending_cores()
+            .iter()
+            .nth(1)
+            .is_some();
+        // The lock guards no data, so a poisoned one serves as well.
+        let _turn = has_several.then(|| self.batch_order.lock());
         for (core, published) in self.batches_for_cores.drain() {
-            out.send(core, Message::Published(published.into()));
+            out.send_through_inbox(core, Message::Published(published.into()));
         }
     }
 
@@ -152,11 +165,9 @@ impl PubSub {
     #[cold]
     fn announce_gap(&mut self, gap: Gap, out: &mut impl Outbox<Message>) {
         self.disconnect_affected_subscribers(&gap);
+        self.send_batches(out);
         let gap = Arc::new(gap);
         for core in (0..self.batches_for_cores.core_count()).filter(|core| *core != self.core) {
-            if let Some(published) = self.batches_for_cores.take(core) {
-                out.send(core, Message::Published(published.into()));
-            }
             out.send(core, Message::Gap(gap.clone()));
         }
     }

@@ -4,6 +4,7 @@
 //! count* is the number of subscribers that it reached, which is the reply to `PUBLISH`.
 
 use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use crate::base::hint::unlikely;
@@ -39,11 +40,22 @@ pub enum PublishScope {
     Node,
 }
 
+/// What has published a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// A `PUBLISH` of a client or another node, whose reply waits for the delivery.
+    Command,
+    /// A script, a transaction or a notification, with the index of its Raft log entry, or 0. Its reply may leave at
+    /// once, so this core's subscribers get it at once.
+    Node { log_index: u64 },
+}
+
 /// The pub/sub state that a node's cores share.
 #[derive(Clone)]
 pub struct Shared {
     filter: SubscriberFilter,
     progress: PublishProgress,
+    batch_order: Arc<Mutex<()>>,
 }
 
 impl Shared {
@@ -51,6 +63,7 @@ impl Shared {
         Shared {
             filter: SubscriberFilter::new(cores),
             progress: PublishProgress::default(),
+            batch_order: Arc::default(),
         }
     }
 }
@@ -67,8 +80,10 @@ pub struct PubSub {
     pub(super) subscriptions: Subscriptions,
     /// Messages for this core's connections, written to their output buffers once per event-loop iteration.
     pub(super) pushes: PushQueue,
-    /// Outgoing messages for each other core.
+    /// Outgoing messages for each core.
     pub(super) batches_for_cores: PerCore<PublishBatch>,
+    /// Held by the core that is sending its batches.
+    pub(super) batch_order: Arc<Mutex<()>>,
     /// Outgoing messages for the other nodes.
     batch_for_peers: PublishBatch,
     /// Messages published by scripts of this node's clients. Each replica runs the script itself, so these go only to
@@ -104,7 +119,11 @@ impl PubSub {
     /// Creates the state of `core`, with no subscribers. `relay` is `Some` only in a cluster, on the core that runs
     /// Raft.
     pub fn new(core: usize, layout: Layout, shared: Shared, relay: Option<Rc<Relay>>) -> PubSub {
-        let Shared { filter, progress } = shared;
+        let Shared {
+            filter,
+            progress,
+            batch_order,
+        } = shared;
         if let Some(relay) = &relay {
             relay.attach_shared_state(filter.clone(), progress.clone());
         }
@@ -117,6 +136,7 @@ impl PubSub {
             subscriptions: Subscriptions::new(core, filter),
             pushes: PushQueue::default(),
             batches_for_cores: PerCore::new(layout.cores),
+            batch_order,
             batch_for_peers: PublishBatch::default(),
             batch_for_non_replicas: PublishBatch::default(),
             pending_publishes: PendingPublishes::default(),
@@ -249,7 +269,7 @@ impl PubSub {
             None => 0,
         };
         let parts = (spec.id == SPUBLISH_ID, args.get(1), args.get(2));
-        let (receivers, missing) = self.fan_out(parts, 0, scope, |published| {
+        let (receivers, missing) = self.fan_out(parts, Origin::Command, scope, |published| {
             published.add(sequence, spec, args);
         });
         match publisher {
@@ -302,7 +322,8 @@ impl PubSub {
         match self.entry_replay_status {
             ReplayStatus::Replayed => {}
             ReplayStatus::Live if self.has_local_capacity() => {
-                self.fan_out(parts, self.entry_index, PublishScope::Node, add);
+                let log_index = self.entry_index;
+                self.fan_out(parts, Origin::Node { log_index }, PublishScope::Node, add);
             }
             ReplayStatus::Live | ReplayStatus::Uncertain => self.drop_message(parts.0, parts.1),
         }
@@ -313,7 +334,8 @@ impl PubSub {
         let mut missing = Vec::new();
         self.subscriptions
             .for_each_match(is_shard_channel, channel, |_, ids| missing.extend(ids));
-        let has_remote_subscribers = !self.other_cores_for(is_shard_channel, channel).is_empty();
+        let cores = self.cores_for(is_shard_channel, channel);
+        let has_remote_subscribers = cores.iter().any(|core| core != self.core);
         if has_remote_subscribers {
             let now = Instant::now();
             let gap = self.unannounced_gap.get_or_insert_with(|| Gap::new(now));
@@ -362,24 +384,37 @@ impl PubSub {
 
     /// Queues a message for this core's subscribers, and calls `add` to append it to the batch of each other core that
     /// may have subscribers, and to the batch for other nodes. Returns this core's receiver count and the number of
-    /// batches that the message was added to. `log_index` is that of the message's Raft log entry, or 0.
+    /// batches that the message was added to.
     #[inline]
     fn fan_out(
         &mut self,
         (is_shard_channel, channel, message): (bool, &[u8], &[u8]),
-        log_index: u64,
+        origin: Origin,
         scope: PublishScope,
         add: impl Fn(&mut PublishBatch),
     ) -> (u64, usize) {
-        let receivers = self.queue_for_subscribers(is_shard_channel, channel, message, log_index);
+        let log_index = match origin {
+            Origin::Command => 0,
+            Origin::Node { log_index } => log_index,
+        };
+        let mut cores = match self.batches_for_cores.core_count() {
+            1 => ShardSet::default(),
+            _ => self.cores_for(is_shard_channel, channel),
+        };
+        // This core's subscribers must get a command's message in the order in which the other cores do, and behind
+        // this core's earlier ones.
+        let is_contested = || self.core_in_flight_bytes > 0 || cores.iter().nth(1).is_some();
+        let mut receivers = 0;
+        if !(origin == Origin::Command && cores.contains(self.core) && is_contested()) {
+            cores.remove(self.core);
+            receivers = self.queue_for_subscribers(is_shard_channel, channel, message, log_index);
+        }
         let mut others = 0;
-        if self.batches_for_cores.core_count() > 1 {
-            for core in self.other_cores_for(is_shard_channel, channel).iter() {
-                let batch = self.batches_for_cores.add_to(core);
-                self.core_in_flight_bytes += add_and_count_bytes(batch, &add);
-                batch.set_log_index(log_index);
-                others += 1;
-            }
+        for core in cores.iter() {
+            let batch = self.batches_for_cores.add_to(core);
+            self.core_in_flight_bytes += add_and_count_bytes(batch, &add);
+            batch.set_log_index(log_index);
+            others += 1;
         }
         if self.has_peers && scope == PublishScope::Cluster {
             self.peer_in_flight_bytes += add_and_count_bytes(&mut self.batch_for_peers, &add);
@@ -388,13 +423,11 @@ impl PubSub {
         (receivers, others)
     }
 
-    /// The other cores that may have a subscriber for `channel`.
+    /// The cores that may have a subscriber for `channel`.
     #[inline]
-    fn other_cores_for(&self, is_shard_channel: bool, channel: &[u8]) -> ShardSet {
+    fn cores_for(&self, is_shard_channel: bool, channel: &[u8]) -> ShardSet {
         let filter = self.subscriptions.filter();
-        let mut cores = filter.matching_cores(slot_of(channel), is_shard_channel);
-        cores.remove(self.core);
-        cores
+        filter.matching_cores(slot_of(channel), is_shard_channel)
     }
 
     /// Queues a message for this core's subscribers, and returns their number.

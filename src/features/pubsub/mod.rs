@@ -9,6 +9,8 @@
 //! Invariants
 //! - The messages of one publisher reach each subscriber in order, because every route between them is a single FIFO
 //!   queue.
+//! - The subscribers of one node get the messages of `PUBLISH` commands in one order. A core sends its batches to all
+//!   cores as one step, also to itself.
 //! - A confirmed subscription gets every later message, published on any core. It gets no earlier one, as far as a
 //!   leader and the other nodes respond (`node/request/subscribe.rs`).
 //! - No message follows the confirmation of `UNSUBSCRIBE`.

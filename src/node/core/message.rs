@@ -215,4 +215,11 @@ impl<M: Into<Message>> Outbox<M> for Mailbox {
             false => self.mesh.send(core, message.into()),
         }
     }
+
+    fn send_through_inbox(&mut self, core: usize, message: M) {
+        match core == self.mesh.core() {
+            true => self.mesh.send_to_self(message.into()),
+            false => self.mesh.send(core, message.into()),
+        }
+    }
 }

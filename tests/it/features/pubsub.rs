@@ -454,3 +454,23 @@ fn reset_monitor(monitor: &mut TestClient) -> String {
         }
     }
 }
+
+#[test]
+fn the_subscribers_of_all_cores_get_concurrent_messages_in_one_order() {
+    const CLIENTS: usize = 8;
+    const MESSAGES: usize = 200;
+    for_each_core_count(|server| {
+        let subscribers = [(); CLIENTS].map(|()| subscribe(&server, "a b"));
+        let mut publishers = [(); CLIENTS].map(|()| server.client());
+        for number in 0..MESSAGES {
+            for (index, publisher) in publishers.iter_mut().enumerate() {
+                let channel = ["a", "b"][index % 2];
+                publisher.send(format!("PUBLISH {channel} {index}:{number}\r\n"));
+            }
+        }
+        let orders = subscribers.map(|mut subscriber| {
+            Vec::from_iter((0..CLIENTS * MESSAGES).map(|_| format_reply(&subscriber.reply())))
+        });
+        assert!(orders.iter().all(|order| *order == orders[0]));
+    });
+}
