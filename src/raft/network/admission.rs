@@ -194,7 +194,7 @@ impl TransportState {
             if let (Some(id), Some(channel)) = (connection.peer_id, &connection.without_secret)
                 && self.needs_password(id, channel.peer_certificate().as_deref())
             {
-                connection.stream.shutdown();
+                connection.stream.abort();
             }
         }
     }

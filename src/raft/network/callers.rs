@@ -6,12 +6,11 @@
 //!
 //! A node *owes* another one messages if it has stopped waiting for their delivery. Meanwhile it has its kernel reset
 //! their connections instead of closing them. So it counts as lost there if it exits, even by `SIGKILL`, and a FIN
-//! proves that it owed nothing.
+//! proves that it owed nothing. A process that lives on ends such a connection with a reset too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::connection_class::ConnectionClass;
 use super::transport::Transport;
 use crate::base::address::NodeAddress;
 use crate::base::limits::{CALLER_LOST_MS, PEER_EXIT_MS};
@@ -89,10 +88,7 @@ impl Transport {
             return Vec::new();
         }
         let (nodes, inbound) = (self.0.other_nodes(), self.0.inbound.borrow());
-        let connected = inbound
-            .values()
-            .filter(|one| one.class == Some(ConnectionClass::NodeRpc))
-            .filter_map(|one| one.caller());
+        let connected = inbound.values().filter_map(|one| one.caller());
         let has_ended = |caller: &Caller| {
             !nodes.values().any(|id| *id == caller.id)
                 || connected.clone().any(|one| one.id == caller.id)

@@ -18,7 +18,7 @@ use super::connection::Reader;
 use super::connection_class::{ConnectionClass, RESPONSE, RequestKind};
 use super::counters::Counters;
 use super::frame::put_frame;
-use super::handshake::{self, Compatibility, HandshakeError, Hello};
+use super::handshake::{self, Compatibility, HandshakeError, Hello, PROBE_INCARNATION};
 use crate::base::address::NodeAddress;
 use crate::base::limits::{
     PEER_CONNECT_TIMEOUT_MS, PEER_PROBE_BYTES, PEER_TCP_TIMEOUT_MS, TUNNEL_OPEN_TIMEOUT_MS,
@@ -159,6 +159,14 @@ impl Dialer {
         &self,
         relay: Option<&NodeAddress>,
     ) -> Result<(Channel, Reader), DialError> {
+        self.connect_as(relay, self.local.incarnation).await
+    }
+
+    async fn connect_as(
+        &self,
+        relay: Option<&NodeAddress>,
+        incarnation: u64,
+    ) -> Result<(Channel, Reader), DialError> {
         let (address, timeout) = (
             self.next_address(),
             Duration::from_millis(PEER_CONNECT_TIMEOUT_MS),
@@ -191,8 +199,10 @@ impl Dialer {
                 break;
             }
             let timeout = handshake_timeout(started.elapsed());
-            let handshake =
-                net::with_timeout(timeout, self.handshake(stream, &address.host, secret));
+            let handshake = net::with_timeout(
+                timeout,
+                self.handshake(stream, &address.host, secret, incarnation),
+            );
             match handshake.await.ok_or(timed_out(Cause::Inconclusive))? {
                 Err(reason) if reason.may_be_wrong_secret() => refused = reason,
                 result => return Ok(result?),
@@ -201,12 +211,20 @@ impl Dialer {
         Err(refused.into())
     }
 
+    /// Probes a path with a connection of its own.
+    pub(super) async fn probe(&self, relay: Option<&NodeAddress>) -> Result<(), DialError> {
+        let (channel, _) = self.connect_and_probe(relay, PROBE_INCARNATION).await?;
+        channel.stream().shutdown();
+        Ok(())
+    }
+
     /// As [`Dialer::connect`], and then probes the connection. The probe times out on lack of progress.
     pub(super) async fn connect_and_probe(
         &self,
         relay: Option<&NodeAddress>,
+        incarnation: u64,
     ) -> Result<(Channel, Reader), DialError> {
-        let (channel, mut reader) = self.connect(relay).await?;
+        let (channel, mut reader) = self.connect_as(relay, incarnation).await?;
         {
             let payload = vec![0; PEER_PROBE_BYTES];
             let mut echo = pin!(exchange(
@@ -285,6 +303,7 @@ impl Dialer {
         stream: Stream,
         host: &str,
         secret: &[u8],
+        incarnation: u64,
     ) -> Result<(Channel, Reader), HandshakeError> {
         let timeout = Duration::from_millis(PEER_TCP_TIMEOUT_MS);
         stream.set_timeout(timeout).map_err(HandshakeError::Io)?;
@@ -295,11 +314,14 @@ impl Dialer {
             class: self.target.class,
             from: self.local.node_id,
             to: self.target.id,
-            incarnation: self.local.incarnation,
+            incarnation,
         };
         let versions = self.local.compatibility.get();
-        handshake::initiate(&channel, &mut reader, secret, hello, versions).await?;
-        self.update_reset_on_close(channel.stream());
+        // The peer may accept the connection although this node gives it up, or is killed before its link has it.
+        let stream = channel.stream();
+        stream.set_reset_on_close(hello.class.shows_exit() && incarnation != PROBE_INCARNATION);
+        let accepted = handshake::initiate(&channel, &mut reader, secret, hello, versions).await;
+        accepted.inspect_err(|_| stream.set_reset_on_close(false))?;
         self.local
             .handshake_limiter
             .record_member_address(channel.stream());

@@ -70,9 +70,13 @@ pub(super) struct Hello {
     pub class: ConnectionClass,
     pub from: u64,
     pub to: u64,
-    /// A random number that tells the sender's process from the earlier and later ones of its node.
+    /// A random number that tells the sender's process from the earlier and later ones of its node, or
+    /// [`PROBE_INCARNATION`].
     pub incarnation: u64,
 }
+
+/// Marks a connection that is closed after a probe, so that its end says nothing about the process.
+pub(super) const PROBE_INCARNATION: u64 = 1;
 
 /// The versions and CPU architecture that a peer must be compatible with.
 #[derive(Debug, Clone, Copy)]

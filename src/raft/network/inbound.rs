@@ -22,7 +22,7 @@ use super::channel::Channel;
 use super::connection::{Outbox, ReadError, Reader};
 use super::connection_class::{ConnectionClass, REFUSAL, RESPONSE, RequestKind};
 use super::frame::{Frame, FrameError};
-use super::handshake::{self, HandshakeError, Hello};
+use super::handshake::{self, HandshakeError, Hello, PROBE_INCARNATION};
 use super::peer_call::PeerCall;
 use super::transport::{InboundConnection, RequestHandlers, TaskGuard, TransportState};
 use crate::base::limits::{
@@ -224,7 +224,8 @@ async fn serve(
         in_flight_bytes: Cell::new(0),
         capacity_waker: RefCell::new(None),
     });
-    let carries_calls = hello.class == ConnectionClass::NodeRpc;
+    let shows_exit = hello.class.shows_exit() && hello.incarnation != PROBE_INCARNATION;
+    let carries_calls = shows_exit && hello.class == ConnectionClass::NodeRpc;
     let caller = Caller {
         id: hello.from,
         incarnation: hello.incarnation,
@@ -238,11 +239,15 @@ async fn serve(
         Either::Left((error, _)) => Some(error),
         Either::Right((written, _)) => written.err().map(ReadError::Io),
     };
-    if matches!(error, Some(ReadError::Io(_))) && hello.class.shows_exit() {
+    if matches!(error, Some(ReadError::Io(_))) && shows_exit {
         let mut callers = shared.callers.borrow_mut();
+        let inbound = shared.inbound.borrow();
+        let is_replaced =
+            (inbound.iter()).any(|(id, one)| *id != connection_id && one.caller() == Some(caller));
         if channel.stream().is_closed_by_peer() {
             callers.on_closed(caller, Instant::now());
         } else if carries_calls
+            && !is_replaced
             && let Some((address, _)) =
                 (shared.other_nodes().into_iter()).find(|(_, id)| *id == caller.id)
         {

@@ -229,7 +229,11 @@ impl Link {
                 && self.route.borrow().is_in_doubt();
             let attempt = pin!(async {
                 match probes {
-                    true => self.dialer.connect_and_probe(None).await,
+                    true => {
+                        self.dialer
+                            .connect_and_probe(None, self.dialer.local.incarnation)
+                            .await
+                    }
                     false => self.dialer.connect(relay.as_ref()).await,
                 }
             });
@@ -283,14 +287,14 @@ impl Link {
                 retired.close_if_dead_or_idle(CoreInstant::now());
             }
             if !is_ordered {
-                retired.close();
+                retired.abort();
             }
             crate::rt::spawn(next.run_connection());
             while retired.is_up() && !retired.pending_requests.borrow().is_empty() {
                 crate::rt::sleep(interval).await;
                 retired.close_if_dead_or_idle(CoreInstant::now());
             }
-            retired.close();
+            retired.abort();
         });
         Some(successor)
     }
@@ -436,7 +440,7 @@ impl Link {
         let silent = now - self.last_progress_at.get() > timeout;
         let dead = silent && oldest.is_some_and(|since| now - since > timeout);
         let is_idle = unused && pending.is_empty();
-        if dead || is_idle && self.dialer.target.class == ConnectionClass::Entries {
+        if dead || is_idle && self.dialer.target.class.shows_exit() {
             // The peer may still hear this node, and would take a FIN for its exit; see `callers.rs`.
             stream.abort();
         } else if is_idle {
@@ -512,6 +516,14 @@ impl Link {
             }
             _ => None,
         }
+    }
+
+    /// Closes the link in a way that the peer cannot take for this node's exit.
+    fn abort(&self) {
+        if let LinkState::Up(stream, _) = &*self.state.borrow() {
+            stream.set_reset_on_close(true);
+        }
+        self.close();
     }
 
     pub(super) fn close(&self) {

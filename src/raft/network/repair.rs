@@ -304,11 +304,8 @@ impl TransportState {
     async fn check_paths(self: Rc<Self>, link: Rc<Link>, relays: Vec<NodeAddress>) {
         let started = Instant::now();
         let probe = async |relay: Option<NodeAddress>| {
-            let probed = link.dialer.connect_and_probe(relay.as_ref()).await;
-            (
-                relay,
-                probed.map(|(channel, _)| channel.stream().shutdown()),
-            )
+            let probed = link.dialer.probe(relay.as_ref()).await;
+            (relay, probed)
         };
         let paths = [None].into_iter().chain(relays.into_iter().map(Some));
         let mut probes = FuturesUnordered::from_iter(paths.map(probe));

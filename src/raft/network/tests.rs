@@ -389,7 +389,7 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
                 class,
                 from: 1,
                 to: 2,
-                incarnation: 1,
+                incarnation: 0,
             };
             let versions = node1.transport.0.local.compatibility.get();
             let accepted = handshake::initiate(&channel, &mut reader, b"", hello, versions).await;

@@ -41,7 +41,7 @@ use super::connection::Outbox;
 use super::connection_class::{ConnectionClass, RequestKind};
 use super::counters::{Counters, TransportCounters};
 use super::dial::{ConnectError, LinkTarget, LocalNode};
-use super::handshake::Compatibility;
+use super::handshake::{Compatibility, PROBE_INCARNATION};
 use super::link::{Link, ResponseReceiver, await_response};
 use super::repair::RepairState;
 use super::repeater::{self, HeartbeatRepeater};
@@ -130,7 +130,11 @@ pub(super) struct InboundConnection {
 }
 
 impl InboundConnection {
+    /// The process whose calls the connection carries.
     pub(super) fn caller(&self) -> Option<Caller> {
+        if self.class != Some(ConnectionClass::NodeRpc) || self.incarnation == PROBE_INCARNATION {
+            return None;
+        }
         Some(Caller {
             id: self.peer_id?,
             incarnation: self.incarnation,
