@@ -178,8 +178,8 @@ fn a_subscriber_of_a_stalled_node_gets_no_message_from_before_it_subscribed() {
         cluster.await_writable_voters(3);
         let leader = cluster.leader();
         let stalled = if leader == 2 { 0 } else { 2 };
-        // A witness has no keyspace notifications.
-        let commands = &SUBSCRIBE_COMMANDS[..4 - usize::from(is_witness == "yes")];
+        // A witness has neither shard channels nor keyspace notifications.
+        let commands = &SUBSCRIBE_COMMANDS[..if is_witness == "yes" { 2 } else { 4 }];
         let mut subscribers = Vec::from_iter(commands.iter().map(|_| cluster.connect(stalled)));
         let mut earlier = subscribe(&cluster, stalled, "news");
         let mut publisher = cluster.connect(leader);
