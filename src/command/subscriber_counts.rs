@@ -47,7 +47,7 @@ pub enum SubscriberCountKind {
     UncountedChannels = 3,
     UncountedPatterns = 4,
     UncountedShardChannels = 5,
-    /// The number of nodes that did not reply to the query.
+    /// The number of nodes that did not reply to the query. Only entries of earlier releases have it.
     UnreachableNodes = 6,
     /// For each of the first three kinds: a name in the listing. Its count is complete unless that kind is uncounted.
     ListedChannel = 7,

@@ -297,6 +297,22 @@ impl PubSub {
             self.script_log_index = self.entry_index;
             self.progress.record_script_published(self.entry_index);
         }
+        self.send_to_peers_or_drop(fanout, (spec.id == SPUBLISH_ID, args.get(1)), add);
+    }
+
+    /// Publishes a message that only this node generates to the subscribers of all other nodes.
+    pub(super) fn publish_to_peers(&mut self, channel: &[u8], message: &[u8]) {
+        self.send_to_peers_or_drop(Fanout::Cluster, (false, channel), |published| {
+            published.add_internal(channel, message);
+        });
+    }
+
+    fn send_to_peers_or_drop(
+        &mut self,
+        fanout: Fanout,
+        (is_shard_channel, channel): (bool, &[u8]),
+        add: impl Fn(&mut PublishBatch),
+    ) {
         let is_for_peers = fanout != Fanout::Replica { is_origin: false };
         if !self.has_peers || !is_for_peers {
             return;
@@ -310,7 +326,7 @@ impl PubSub {
         match self.peer_in_flight_bytes < self.publish_bytes_max + self.backlog_bytes_max {
             true => self.peer_in_flight_bytes += add_and_count_bytes(published, add),
             false => {
-                published.add_dropped(spec.id == SPUBLISH_ID, args.get(1));
+                published.add_dropped(is_shard_channel, channel);
                 self.dropped_count += 1;
             }
         }

@@ -228,6 +228,23 @@ impl PubSub {
                 (db, &key.as_bytes()),
                 &[],
             );
+            self.relay_miss(db, &key.as_bytes());
+        }
+    }
+
+    /// Tells the other nodes of the keys that a read has missed. They learn all other events from the log.
+    pub fn relay_misses(&mut self, changes: &[Change]) {
+        for change in changes
+            .iter()
+            .filter(|change| change.event == Event::Missed)
+        {
+            self.relay_miss(change.db, &change.key.as_bytes());
+        }
+    }
+
+    fn relay_miss(&mut self, db: u8, key: &[u8]) {
+        for (channel, message) in messages_of(self.notifications.classes, b"keymiss", (db, key)) {
+            self.publish_to_peers(&channel, message);
         }
     }
 
@@ -243,15 +260,8 @@ impl PubSub {
         if classes.bits() & class == 0 {
             return;
         }
-        for (channel_class, kind, subject, message) in [
-            (EventClass::Keyspace, "keyspace", key, name),
-            (EventClass::Keyevent, "keyevent", name, key),
-        ] {
-            if classes.has(channel_class) {
-                let mut channel = format!("__{kind}@{db}__:").into_bytes();
-                channel.extend_from_slice(subject);
-                self.publish_local(&channel, message);
-            }
+        for (channel, message) in messages_of(classes, name, (db, key)) {
+            self.publish_local(&channel, message);
         }
         if class == EventClass::Hash as u32 && !fields.is_empty() {
             subkeys::for_each_message(classes, name, (db, key), fields, |channel, message| {
@@ -259,6 +269,26 @@ impl PubSub {
             });
         }
     }
+}
+
+/// The enabled keyspace and keyevent channels of the event `name`, each with its message.
+fn messages_of<'a>(
+    classes: KeyspaceEvents,
+    name: &'a [u8],
+    (db, key): (u8, &'a [u8]),
+) -> impl Iterator<Item = (Vec<u8>, &'a [u8])> {
+    let all = [
+        (EventClass::Keyspace, "keyspace", key, name),
+        (EventClass::Keyevent, "keyevent", name, key),
+    ];
+    let enabled = all
+        .into_iter()
+        .filter(move |(class, ..)| classes.has(*class));
+    enabled.map(move |(_, kind, subject, message)| {
+        let mut channel = format!("__{kind}@{db}__:").into_bytes();
+        channel.extend_from_slice(subject);
+        (channel, message)
+    })
 }
 
 /// A Redis keyspace event: class, name, and the change that it reports.

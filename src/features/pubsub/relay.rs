@@ -398,8 +398,8 @@ impl Relay {
         }
     }
 
-    /// Collects subscriber counts from the nodes that respond in time. A script's query also reports how many nodes did
-    /// not respond, and skips nodes known to be unresponsive.
+    /// Collects subscriber counts from the nodes that respond in time. A script's query skips the nodes that are known
+    /// to be unresponsive.
     pub async fn channel_counts(&self, query: CountsQuery) -> ChannelCounts {
         self.expect_script_messages(&query);
         let is_for_script = query.is_for_script();
@@ -431,15 +431,11 @@ impl Relay {
             }
         };
         let mut all = ChannelCounts::default();
-        for result in futures::future::join_all(self.peers().into_iter().map(query_peer)).await {
-            match result {
-                Some(result) => all.merge(&result),
-                None if is_for_script => {
-                    all.add(&SubscriberCountKind::UnreachableNodes.key(b""), 1)
-                }
-                None => {}
-            }
-        }
+        let results = futures::future::join_all(self.peers().into_iter().map(query_peer)).await;
+        results
+            .iter()
+            .flatten()
+            .for_each(|counts| all.merge(counts));
         all
     }
 

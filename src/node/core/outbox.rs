@@ -427,6 +427,9 @@ impl<C: Clients> Host for ShardHost<'_, C> {
         let client = caller.and_then(ClientRef::from_caller);
         self.outbox
             .notify_changes(self.metrics, client, spec, args, &changes);
+        if caller.is_some_and(|caller| caller.is_read) {
+            self.outbox.pubsub.relay_misses(&changes);
+        }
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
             for_each_change_feed_record(spec, args, &changes, |name, db, key| {
                 change_buffer.record(origin, db, name, key);

@@ -17,7 +17,7 @@ use crate::psync::{self, SyncRequest};
 use super::handlers::{SessionHandler, SessionHandlers};
 use super::peer_clients::requests_for_all;
 use super::scope::{must_wait_for_events, single_group_error};
-use super::subscribe::must_catch_up;
+use super::subscribe::{end_catch_up, must_catch_up};
 
 pub(super) const HANDLERS: SessionHandlers = &[
     ("subscribe", |engine, client, request| {
@@ -30,22 +30,13 @@ pub(super) const HANDLERS: SessionHandlers = &[
         subscribe(engine, client, request, SubscriptionKind::ShardChannel)
     }),
     ("unsubscribe", |engine, client, request| {
-        engine
-            .outbox
-            .pubsub
-            .unsubscribe(client, request, SubscriptionKind::Channel)
+        unsubscribe(engine, client, request, SubscriptionKind::Channel)
     }),
     ("punsubscribe", |engine, client, request| {
-        engine
-            .outbox
-            .pubsub
-            .unsubscribe(client, request, SubscriptionKind::Pattern)
+        unsubscribe(engine, client, request, SubscriptionKind::Pattern)
     }),
     ("sunsubscribe", |engine, client, request| {
-        engine
-            .outbox
-            .pubsub
-            .unsubscribe(client, request, SubscriptionKind::ShardChannel)
+        unsubscribe(engine, client, request, SubscriptionKind::ShardChannel)
     }),
     ("publish", PUBLISH),
     ("spublish", PUBLISH),
@@ -103,10 +94,27 @@ fn subscribe(
         return Flow::Retry;
     }
     let flow = engine.outbox.pubsub.subscribe(client, request, kind);
-    if !matches!(flow, Ok(Flow::Retry)) && !client.backlog.is_dated() {
-        client.subscribe_start = None;
+    if !matches!(flow, Ok(Flow::Retry)) {
+        end_catch_up(client);
     }
     flow.unwrap_or_else(|error| engine.refuse(client, error))
+}
+
+/// First lets the messages arrive that were published while the client was subscribed.
+fn unsubscribe(
+    engine: &mut Engine,
+    client: &mut Client,
+    request: Request<'_>,
+    kind: SubscriptionKind,
+) -> Flow {
+    if client.session.subscriptions.has_any() && must_catch_up(engine, client, request) {
+        return Flow::Retry;
+    }
+    let flow = engine.outbox.pubsub.unsubscribe(client, request, kind);
+    if flow != Flow::Retry {
+        end_catch_up(client);
+    }
+    flow
 }
 
 /// `PUBSUB ..`: collects the subscriptions from every core and from the other nodes.

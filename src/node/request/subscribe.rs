@@ -1,5 +1,5 @@
 //! Keeps the messages from before a subscription away from it. They may be in the log, in another node's queue, or on
-//! their way from another core.
+//! their way from another core. An unsubscribe command waits in the same way, so that it gets those from before its end.
 //!
 //! A subscribe command waits until the Raft core has caught up (`cluster/subscribe_rounds.rs`), and then until every
 //! core has applied its deliveries and sent their messages. On a node that lags too far for that, the subscription
@@ -62,6 +62,13 @@ pub(super) fn must_catch_up(
         read_index: None,
     }));
     true
+}
+
+/// Call it once the command has run. The commands that have waited behind it need not catch up again.
+pub(super) fn end_catch_up(client: &mut Client) {
+    if !client.backlog.is_dated() {
+        client.subscribe_start = None;
+    }
 }
 
 /// Serves [`CoreRequest::SubscribeRound`].

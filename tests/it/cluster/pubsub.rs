@@ -1,9 +1,9 @@
 //! A message published on one node is delivered on all, in order, regardless of leader changes and dead nodes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::broken_links::large_value;
-use crate::kit::{Cluster, Connection, Value, command, eventually, integer};
+use crate::kit::{Cluster, Connection, Value, command, eventually, integer, ok};
 
 /// A connection to `node` that is subscribed to `channel`.
 fn subscribe(cluster: &Cluster, node: usize, channel: &str) -> Connection {
@@ -287,4 +287,72 @@ fn messages_for_a_stopped_node_displace_no_keys() {
         }
     });
     assert_eq!(cluster.info_field(leader, "stats", "evicted_keys"), "0");
+}
+
+#[test]
+fn a_counted_message_precedes_the_end_of_its_subscription() {
+    let mut cluster = Cluster::on_loopback(3, &[]).with_cores(&[4, 3, 4]);
+    cluster.bootstrap(3);
+    cluster.await_writable_voters(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut publisher = cluster.connect(leader);
+    for node in [leader, follower] {
+        let mut subscriber = cluster.connect(node);
+        for _ in 0..40 {
+            subscriber.run("SUBSCRIBE news");
+            let lines = ["MULTI", "INCR n", "PUBLISH news last", "EXEC"];
+            publisher.pipeline(&lines).unwrap();
+            let (sent, first) = (Instant::now(), subscriber.run("UNSUBSCRIBE"));
+            // The manual excepts a node that lags this much, as a busy machine can make it.
+            if first.elements()[2] == integer(0) && sent.elapsed() >= Duration::from_millis(400) {
+                continue;
+            }
+            assert_eq!(message_payload(&first), "last");
+            assert_eq!(subscriber.reply().unwrap().elements()[2], integer(0));
+        }
+    }
+}
+
+#[test]
+fn a_script_counts_no_subscriber_for_a_node_that_is_down() {
+    let mut cluster = Cluster::start_three_nodes(&[]);
+    let (mut publisher, follower) = (cluster.connect(cluster.leader()), cluster.follower());
+    cluster.kill(follower);
+    for script in [
+        "return(redis.call('publish',ARGV[1],1))",
+        "return(redis.call('publish','c',1))",
+    ] {
+        assert_eq!(publisher.run(&format!("EVAL {script} 0 c")), integer(0));
+    }
+}
+
+#[test]
+fn a_missed_key_is_notified_once_on_every_node() {
+    let mut cluster =
+        Cluster::on_loopback(3, &["--notify-keyspace-events", "Em"]).with_cores(&[4, 1, 3]);
+    cluster.bootstrap(3);
+    cluster.await_writable_voters(3);
+    let channel = "__keyevent@0__:keymiss";
+    let mut subscribers = [0, 1, 2].map(|node| subscribe(&cluster, node, channel));
+    for node in 0..3 {
+        let mut reader = cluster.connect(node);
+        assert_eq!(reader.run("SET present 1"), ok());
+        for lines in [
+            &["GET @"][..],
+            &["WITH CONSISTENCY stale GET @"],
+            &["MGET present @"],
+            &["EVAL_RO return(redis.call('get',KEYS[1])) 1 @"],
+            &["SET present 2", "GET @"],
+            &["MULTI", "GET @", "EXEC"],
+            &["MULTI", "SET present 3", "GET @", "EXEC"],
+            &["GETDEL @"],
+        ] {
+            let key = format!("{node}:{}", lines.concat().replace(' ', ""));
+            let lines = Vec::from_iter(lines.iter().map(|line| line.replace('@', &key)));
+            reader.pipeline(&lines).unwrap();
+            for subscriber in &mut subscribers {
+                assert_eq!(message_payload(&subscriber.reply().unwrap()), key);
+            }
+        }
+    }
 }
