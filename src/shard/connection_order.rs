@@ -18,8 +18,8 @@
 //! | A coordinator runs a request, in a queue of its own. | the same, and [`ConnectionOrder::may_forward`] |
 //! | Requests on different slots run on their own, or one waits for a lock or a move. | [`ConnectionOrder::order_request`] |
 //! | Reads that bypass the log run on several shards at once. | `client/direct_reads.rs` |
-//! | A lock ends between two batches. | [`ConnectionOrder::may_join_batch`] |
-//! | A group serves a slot again after it has declined a command. | [`Handback`], [`ConnectionOrder::may_requeue`] |
+//! | A lock or a pause ends between two batches. | [`ConnectionOrder::may_join_batch`] |
+//! | The same where that rule is off: under `keyspace-scope group`, or at the first split. | [`Handback`], [`ConnectionOrder::may_requeue`] |
 //! | A read is sent again or delayed while a later write may run. | [`LaterWrites`] |
 //! | A read overtakes other clients' requests. | [`Connections`] |
 //!
@@ -207,8 +207,9 @@ impl Handback {
         }
     }
 
-    /// Whether a declined command needs the mark. `on_lock` is that of its batch, if a lock is the reason.
-    /// `may_serve_again` says that the group may run a later command on its slot.
+    /// Whether a declined command needs the mark. `may_serve_again` says that the group may run a later command on its
+    /// slot. `on_lock` is that of its batch: under [`OnLock::Retry`] nothing can overtake it, whether a lock, a pause or a
+    /// split has declined it.
     pub fn is_needed(target: Placement, on_lock: Option<OnLock>, may_serve_again: bool) -> bool {
         target.needs_coordinator() || may_serve_again && on_lock != Some(OnLock::Retry)
     }

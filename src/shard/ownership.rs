@@ -217,10 +217,7 @@ impl Shard {
         // A command that is declined after a handover must queue behind those that were declined in its pause.
         let follows_pause = target.slot().is_some() && self.catalog.pause_count() > 0;
         let may_serve_again = is_owned || follows_pause || self.catalog.undecided_split().is_some();
-        let on_lock = command
-            .local_batch
-            .map(|batch| batch.on_lock)
-            .filter(|_| decline.is_locked);
+        let on_lock = command.local_batch.map(|batch| batch.on_lock);
         let may_return = Handback::is_needed(target, on_lock, may_serve_again);
         let forward = match is_local {
             true => ForwardedCommand::redirect(*caller, target),

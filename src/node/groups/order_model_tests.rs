@@ -211,7 +211,7 @@ impl Model {
                 self.answer(caller, Answer::Ran(position));
                 continue;
             }
-            let on_lock = is_served.then_some(OnLock::Retry);
+            let on_lock = self.expects_locks.then_some(OnLock::Retry);
             let is_needed = Handback::is_needed(Placement::Slot(slot), on_lock, true)
                 && self.omitted != Some(Omitted::Handback);
             self.forward(
@@ -308,6 +308,10 @@ impl Model {
                 returned_command,
                 ..
             } = reply;
+            assert!(
+                returned_command.is_none() || !self.expects_locks,
+                "under `keyspace-scope cluster`, a pause refuses no command"
+            );
             let (client, end_seq) = (
                 &mut self.clients[caller.client as usize],
                 &mut end_seqs[caller.client as usize],
