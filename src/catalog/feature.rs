@@ -124,6 +124,10 @@ pub enum Feature {
     OneServerByDefault,
     /// A flush of several groups is a transaction.
     AtomicFlush,
+    /// Blocking commands over several slots, `KEYS` and `DBSIZE` see all groups at one instant.
+    OneInstant,
+    /// A node asks the other groups for a script that it does not know.
+    ScriptLookups,
     /// A slot lists its last deleted keys, so that `WATCH` of an absent key ignores the others.
     DeletedKeyLists,
     /// An unconfirmed pop keeps its key's expiry.
@@ -192,6 +196,8 @@ impl Feature {
             | Feature::ClusterWideClients
             | Feature::OneServerByDefault
             | Feature::AtomicFlush
+            | Feature::OneInstant
+            | Feature::ScriptLookups
             | Feature::DeletedKeyLists
             | Feature::PopExpiry
             | Feature::PurgedPops
@@ -225,6 +231,8 @@ fn is_withheld_by_bug(feature: Feature) -> bool {
         Feature::UndoneScripts => Bug::KeepStoppedScript,
         Feature::LoggedMessages => Bug::PublishOutsideLog,
         Feature::AtomicFlush => Bug::FlushGroupsSeparately,
+        // Its further rounds would hide most gaps in the coverage.
+        Feature::OneInstant => Bug::SkipCoverageCheck,
         Feature::DeletedKeyLists => Bug::WatchWholeSlot,
         _ => return false,
     })

@@ -7,8 +7,8 @@
 //! | in [`Table::Decisions`] | the entry's time (8 bytes), the [`Attempt`], and 1 for a commit or 0 for an abort |
 //! | `epoch`, in [`Table::Decisions`] | the lowest epoch of an attempt that may still commit (8 bytes) |
 //!
-//! An attempt is its id (16 bytes), epoch (8), timeout (8), flags (1: RESP3; 2: only if absent) and a list of groups. A
-//! list is a count and its elements, of 2 bytes each.
+//! An attempt is its id (16 bytes), epoch (8), timeout (8), flags (1: RESP3; 2: only if absent; 4: revocable) and a
+//! list of groups. A list is a count and its elements, of 2 bytes each.
 
 use bytes::{Buf, BufMut};
 
@@ -22,6 +22,7 @@ const EPOCH_ROW: &[u8] = b"epoch";
 
 const RESP3_FLAG: u8 = 1;
 const ONLY_IF_ABSENT_FLAG: u8 = 2;
+const REVOCABLE_FLAG: u8 = 4;
 
 /// Random, and never reused.
 pub type AttemptId = [u8; 16];
@@ -37,6 +38,9 @@ pub struct Attempt {
     pub is_resp3: bool,
     /// The transaction runs only if none of its keys exists, as for `MSETNX`.
     pub is_only_if_absent: bool,
+    /// A participant drops its part if the decider does not respond, so that the outage does not spread. The request must
+    /// do no harm if it runs in only some of its groups.
+    pub is_revocable: bool,
     /// The groups that lock, in ascending order.
     pub participants: Vec<u16>,
     /// The group whose log has the decision. It is stored as the last of the list.
@@ -84,7 +88,8 @@ impl Attempt {
         out.put_u64_le(self.timeout_ms);
         out.put_u8(
             u8::from(self.is_resp3) * RESP3_FLAG
-                + u8::from(self.is_only_if_absent) * ONLY_IF_ABSENT_FLAG,
+                + u8::from(self.is_only_if_absent) * ONLY_IF_ABSENT_FLAG
+                + u8::from(self.is_revocable) * REVOCABLE_FLAG,
         );
         put_list(
             &[&self.participants[..], &[self.decider]].concat(),
@@ -104,6 +109,7 @@ impl Attempt {
             timeout_ms,
             is_resp3: flags & RESP3_FLAG != 0,
             is_only_if_absent: flags & ONLY_IF_ABSENT_FLAG != 0,
+            is_revocable: flags & REVOCABLE_FLAG != 0,
             decider: groups.pop()?,
             participants: groups,
         })
@@ -182,6 +188,10 @@ impl Catalog {
     pub fn locks(&self) -> impl Iterator<Item = Lock<'_>> {
         self.rows_of(Table::Locks)
             .filter_map(|(_, value)| Lock::decode(value))
+    }
+
+    pub fn lock_ids(&self) -> impl Iterator<Item = &[u8]> {
+        self.rows_of(Table::Locks).map(|(id, _)| id)
     }
 
     pub fn decision(&self, id: &[u8]) -> Option<Decision> {

@@ -18,6 +18,7 @@
 //!
 //! Invariants
 //! - The first of `__decide` and `__resolve` in the decider's log is the decision. The transaction takes effect there.
+//!   Only a [revocable](Attempt::is_revocable) part is dropped without it.
 //! - No other command runs on a locked slot, except a read that may be stale (`shard/ownership.rs`). Nor does the slot
 //!   move.
 //! - A commit is forgotten only once no participant holds its lock. An abort is forgotten only by raising the epoch
@@ -28,7 +29,7 @@ use crate::base::slot_set::SlotSet;
 use crate::catalog::{Attempt, version};
 use crate::net::resp::Args;
 
-use super::fan_out::{FLUSH_ID, flushed_slots, is_part};
+use super::fan_out::{FLUSH_ID, is_part, slots_of_part};
 use super::move_step::MoveStep;
 use super::moves::MOVE_STEP_ID;
 use super::mutation;
@@ -162,7 +163,7 @@ pub fn carries_part(id: u16) -> bool {
     matches!(id, PREPARE_ID | DECIDE_ID | COLLECT_ID)
 }
 
-/// The slots of a command's keys, or those that its part flushes, in ascending order.
+/// The slots of a command's keys, or those that its part flushes or holds, in ascending order.
 pub fn key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
     let mut slots = unsorted_key_slots(spec, args);
     slots.sort_unstable();
@@ -176,8 +177,8 @@ pub fn unsorted_key_slots(spec: &Spec, args: Args<'_>) -> Vec<u16> {
         EXEC_ID => Some(args),
         id => carries_part(id).then(|| args.skip(1)),
     };
-    if let Some(flushed) = part.and_then(flushed_slots) {
-        return flushed.iter().collect();
+    if let Some((_, slots)) = part.and_then(slots_of_part) {
+        return slots.iter().collect();
     }
     let mut slots = Vec::new();
     for_each_db_key_without_catalog(spec, 0, args, &mut |_, key| slots.push(slot_of(key)));

@@ -17,7 +17,7 @@ use super::cross_group::{
     MISROUTED_REPLY, PREPARE_ID, RESOLVE_ID, StepHead, YIELD_ID, causes_of, unsorted_key_slots,
 };
 use super::cross_group_scripts::PartScripts;
-use super::fan_out::{can_flush, flushed_slots, requested_slots};
+use super::fan_out::{FLUSH_ID, can_flush, requested_slots, slots_of_part};
 use super::mutation::{self, Trailer};
 use super::spec::{Outcome, Spec};
 use super::transaction::{
@@ -66,7 +66,7 @@ fn may_run(context: &mut Context<'_>, attempt: &Attempt, part: Args<'_>) -> bool
 }
 
 fn is_unable_to_flush(catalog: &Catalog, part: Args<'_>) -> bool {
-    flushed_slots(part).is_some_and(|slots| !can_flush(catalog, &slots))
+    slots_of_part(part).is_some_and(|(id, slots)| id == FLUSH_ID && !can_flush(catalog, &slots))
 }
 
 /// Checks that a part's scripts can run. Returns `None` if this group's users or libraries are not the coordinator's, so

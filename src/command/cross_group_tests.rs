@@ -23,6 +23,7 @@ fn attempt(number: u8, epoch: u64) -> Attempt {
         timeout_ms: 1000,
         is_resp3: true,
         is_only_if_absent: false,
+        is_revocable: false,
         participants: vec![0],
         decider: 8192,
     }

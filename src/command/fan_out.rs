@@ -11,7 +11,7 @@ use crate::base::limits::DATABASES;
 use crate::base::metrics::KeyspaceInfo;
 use crate::base::slot::{Placement, slot_of};
 use crate::base::slot_set::SlotSet;
-use crate::catalog::{Catalog, version};
+use crate::catalog::{AttemptId, Catalog, version};
 use crate::data::keyspace::{EntryRef, ScanOrderRange};
 use crate::net::resp::{Args, Error, Reply, Token};
 
@@ -35,6 +35,11 @@ pub const COUNT_ID: u16 = 692;
 /// other slots. The whole group gives one reply, whose string is the slots that it owns. From cluster version 5 on, it
 /// can be a group's part of a transaction, which then locks `slots`.
 pub const FLUSH_ID: u16 = 693;
+/// `__size slots`. The number counts the keys of the database, in O(slots). The string is the log position (8 bytes),
+/// and the ids of the group's locks. As a group's part of a transaction, it locks `slots`, and is never run.
+pub const SIZE_ID: u16 = 695;
+/// `__bodies sha..` goes to all groups too, but names no slots. It replies with those of the scripts that the group has.
+pub const SCRIPT_BODIES_ID: u16 = 696;
 
 const fn spec(id: u16, name: &'static str, arity: i32, handler: Option<Handler>) -> Spec {
     Spec {
@@ -51,6 +56,15 @@ pub(super) const SPECS: &[Spec] = &[
     spec(RANDOM_KEY_ID, "__randomkey", 2, Some(random_key)),
     spec(COUNT_ID, "__count", 3, Some(count)),
     Spec {
+        version: version::FIFTH,
+        ..spec(SIZE_ID, "__size", 2, Some(size))
+    },
+    Spec {
+        version: version::FIFTH,
+        route: Route::Read,
+        ..spec(SCRIPT_BODIES_ID, "__bodies", -2, Some(bodies))
+    },
+    Spec {
         keys: Keys::Custom(|_, _| KeyScope::All),
         flags: Flags::WRITE.or(Flags::NOSCRIPT),
         route: Route::Write,
@@ -60,7 +74,7 @@ pub(super) const SPECS: &[Spec] = &[
 
 #[inline]
 pub(super) fn is_part(spec: &Spec) -> bool {
-    (SCAN_ID..=FLUSH_ID).contains(&spec.id)
+    matches!(spec.id, SCAN_ID..=FLUSH_ID | SIZE_ID)
 }
 
 pub(super) fn placement_of_part(args: Args<'_>) -> Placement {
@@ -136,6 +150,43 @@ fn count<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     part_reply(&covered, 0, bytes)
 }
 
+fn size<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (covered, catalog) = (covered_slots(context, args)?, context.latest_catalog());
+    let database = context.require_local_shard()?.database;
+    let count = match catalog.stores_only(&covered) {
+        true => database.len(),
+        false => database.len_in(&covered),
+    };
+    let mut state = context.version.to_le_bytes().to_vec();
+    state.extend(catalog.lock_ids().flatten());
+    part_reply(&covered, count as u64, state)
+}
+
+/// The ids of the locks in a string of `__size`.
+pub fn lock_ids_in(state: &[u8]) -> &[AttemptId] {
+    state
+        .get(size_of::<u64>()..)
+        .unwrap_or_default()
+        .as_chunks()
+        .0
+}
+
+fn bodies<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let catalog = context.latest_catalog();
+    let scripts = args.iter_from(1).filter_map(|sha| catalog.script(sha));
+    Ok(Reply::bulks(Vec::from_iter(
+        scripts.map(|script| script.body.to_vec()),
+    )))
+}
+
+/// The scripts in an encoded reply to `__bodies`.
+pub fn script_bodies(mut reply: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || Token::take(&mut reply)).filter_map(|token| match token {
+        Token::Bulk(body) => Some(body),
+        _ => None,
+    })
+}
+
 /// Takes the first database's counts off a string of `__count`.
 pub fn take_key_counts(bytes: &mut &[u8]) -> Option<KeyspaceInfo> {
     let database = usize::from(bytes.try_get_u8().ok()?);
@@ -153,11 +204,13 @@ pub fn is_flush(spec: &Spec) -> bool {
     matches!(spec.name, "flushall" | "flushdb")
 }
 
-/// The slots of the `__flush` that a part of a transaction consists of, if it does.
-pub(super) fn flushed_slots(part: Args<'_>) -> Option<SlotSet> {
+/// The id and the slots of the `__flush` or `__size` that a part of a transaction consists of, if it does.
+pub(super) fn slots_of_part(part: Args<'_>) -> Option<(u16, SlotSet)> {
     let command = part.try_get(2)?;
-    let header = mutation::parse_header(command).filter(|header| header.id == FLUSH_ID)?;
-    requested_slots(mutation::parse_args(command, header, &mut Vec::new())?).ok()
+    let header =
+        mutation::parse_header(command).filter(|header| matches!(header.id, FLUSH_ID | SIZE_ID))?;
+    let slots = requested_slots(mutation::parse_args(command, header, &mut Vec::new())?).ok()?;
+    Some((header.id, slots))
 }
 
 /// Whether a group's reply to `__flush` says that it has run.

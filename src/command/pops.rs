@@ -15,7 +15,7 @@
 //! the key drops its pops ([`Context::purge_pops`]), as it would have removed their elements.
 //!
 //! Only top-level commands with [`Flags::POP`] are covered. A transaction or script may already have acted on an
-//! element.
+//! element. The exception is the transaction that a node makes of a blocking pop over several slots (`wait_parts.rs`).
 
 use std::ops::RangeInclusive;
 
@@ -35,6 +35,7 @@ use super::mutation::{self, MutationHeader, NO_SINGLE_SLOT, Trailer};
 use super::resolve::built_in_command;
 use super::script_calls::RunNested;
 use super::spec::{Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
+use super::transaction::RunQueued;
 
 /// Id of `__return slots ids`. `slots` holds the first and the last slot of the pops' keys, of 2 bytes each. `ids` holds
 /// sorted ranges: a first and a last id of 8 bytes each.
@@ -208,6 +209,41 @@ pub fn keep_elements(
     }
 }
 
+/// Runs the pop `id`, which has one key and is queued in a transaction. A cancelled one finds nothing.
+#[cold]
+pub(super) fn run_queued_pop(
+    context: &mut Context<'_>,
+    id: u64,
+    (spec, db, args): (&'static Spec, u8, Args<'_>),
+    run: &mut impl RunQueued,
+) -> Reply<'static> {
+    if context.dataset.unconfirmed_pops().is_cancelled(id) {
+        return Reply::NullArray;
+    }
+    let mut key = &[][..];
+    spec.for_each_key(args, |index| key = args.get(index));
+    let entry = context.dataset.peek(db.into(), key, context.now_ms);
+    let info = PopInfo {
+        id,
+        expires_at_ms: entry.map_or(0, |entry| entry.expires_at_ms()),
+        version: context.version,
+        popped_ms: context.now_ms,
+        db,
+        source: source(spec, args),
+        is_redelivered: context.catalog.redelivers_pops(),
+    };
+    let reply = run(context, spec, db, args);
+    context.on_shard_of(key, |owner| {
+        keep_elements(
+            owner.dataset.unconfirmed_pops(),
+            |_| info,
+            (spec, args),
+            &reply,
+        );
+    });
+    reply
+}
+
 /// The first string in a pop's encoded reply, if it took any elements. For a pop with several keys, that is the key.
 #[inline]
 pub fn first_string(reply: &[u8]) -> Option<&[u8]> {
@@ -284,7 +320,12 @@ pub(super) fn redeliver(
     put_back(context, nested, |pop| {
         cutoffs.is_overdue(pop).then_some(pop.is_redelivered)
     });
-    for_each_shard(context, |pops| pops.expire_cancellations(cutoffs.drop_ms));
+    // A lock that has outlasted an outage of this group may hold a pop that must stay cancelled.
+    let old_ms = cutoffs.drop_ms.midpoint(context.now_ms);
+    let mut locks = context.catalog.locks();
+    if !locks.any(|lock| lock.attempt.is_revocable && lock.locked_ms <= old_ms) {
+        for_each_shard(context, |pops| pops.expire_cancellations(cutoffs.drop_ms));
+    }
     Ok(Reply::Ok)
 }
 

@@ -20,7 +20,7 @@ use super::spec::{Category, Combine, Flags, Group, KeyScope, Keys, Outcome, Rout
 use super::subscriber_counts::{SubscriberCounts, receiver_kinds};
 use super::table::by_id;
 use super::user_names::user_or_deny_all;
-use super::{cross_group, custom, eval, mutation, replicaof};
+use super::{cross_group, custom, eval, mutation, pops, replicaof, wait_parts};
 
 /// Id of `__exec`, the mutation that carries a transaction.
 pub const EXEC_ID: u16 = 330;
@@ -266,6 +266,11 @@ pub(super) fn are_watched_keys_unchanged(context: &Context<'_>, args: Args<'_>) 
     let mut unchanged = true;
     for_each_watched_key(args.get(1), |db, key, version| {
         let dataset = &context.dataset;
+        if let Some(family) = wait_parts::guarded_family(version) {
+            let entry = dataset.peek(db.into(), key, context.now_ms);
+            unchanged &= wait_parts::ReadyKey::of(entry.map(|one| one.value())).family != family;
+            return;
+        }
         let current = dataset.version_of(db.into(), key, context.now_ms, context.is_legacy);
         let (catalog, database) = (context.catalog, dataset.database_of(db.into(), key));
         unchanged &= catalog.client_visible_version(key, current) == version
@@ -289,7 +294,11 @@ pub(super) fn run_queued_commands(
         match decode_queued_command(queued, &mut spans) {
             Some((spec, db, args)) => {
                 context.user = acl_user(queued, context.latest_catalog());
-                let reply = run(context, spec, db, args);
+                let header = mutation::parse_header(queued);
+                let reply = match header.and_then(|header| pops::pop_id(queued, header)) {
+                    Some(id) => pops::run_queued_pop(context, id, (spec, db, args), &mut run),
+                    None => run(context, spec, db, args),
+                };
                 match context.subscriber_counts {
                     Some(bytes) if spec.is_publish_command() => {
                         let counts = counts.get_or_insert_with(|| SubscriberCounts::decode(bytes));

@@ -1,6 +1,9 @@
 //! Divides a blocking command into *parts* that each keep to one slot, for a client that waits on a node of another Raft
 //! group or on several slots (`node/groups/waits/`). A *probe* tells whether a part would be served, without writing to
 //! the log.
+//!
+//! A pop takes from a later key in a transaction whose *guards* are the earlier keys. A guard is a watched key with a
+//! reserved version, and holds while the key has nothing to pop.
 
 use crate::base::limits::{REMOTE_WAIT_KEYS_MAX, REMOTE_WAIT_OPTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
@@ -11,8 +14,9 @@ use crate::net::resp::{Args, Error, Protocol, Reply, Token, encode_array_header}
 use super::context::Context;
 use super::mutation::{self, NO_SINGLE_SLOT};
 use super::placement::HASH_TAG_ADVICE;
+use super::session::WatchedKey;
 use super::spec::{Group, Keys, Outcome, Route, Spec};
-use super::transaction::decode_queued_command;
+use super::transaction::{decode_queued_command, encode_watched_keys};
 
 /// `__probe part key..`: replies with a [`Readiness`], and with the part to send from now on, in which ids such as `$`
 /// are resolved. Fails if a consumer group is missing.
@@ -75,6 +79,38 @@ impl ReadyKey {
             elements: bits as u16,
         })
     }
+}
+
+/// The watched versions that make a key a guard, for the pops of each family.
+const GUARD_VERSIONS: [(Group, u64); 2] = [
+    (Group::List, u64::from_le_bytes(*b"no list\xff")),
+    (Group::SortedSet, u64::from_le_bytes(*b"no zset\xff")),
+];
+
+/// The family whose type a key must not have, if it is watched as a guard.
+#[inline]
+pub(super) fn guarded_family(version: u64) -> Option<Group> {
+    let found = GUARD_VERSIONS.iter().find(|(_, one)| *one == version);
+    found.map(|(family, _)| *family)
+}
+
+/// Encodes `keys` as the watched keys of a transaction that pops with a command of `family`.
+///
+/// # Panics
+/// That family has no pops.
+pub fn encode_guards<'k>(
+    family: Group,
+    db: u8,
+    keys: impl Iterator<Item = &'k Vec<u8>>,
+) -> Vec<u8> {
+    let found = GUARD_VERSIONS.iter().find(|(one, _)| *one == family);
+    let version = found.expect("a family with pops").1;
+    let guard = |key: &Vec<u8>| WatchedKey {
+        db,
+        version,
+        key: key.clone(),
+    };
+    encode_watched_keys(&Vec::from_iter(keys.map(guard)))
 }
 
 /// Whether a blocking command with this placement can run as parts. One that moves an element needs one slot.

@@ -357,6 +357,7 @@ mod tests {
                 timeout_ms: 1000,
                 is_resp3: false,
                 is_only_if_absent: false,
+                is_revocable: false,
                 participants: vec![0],
                 decider: 8192,
             },

@@ -74,6 +74,9 @@ pub const REMOTE_WAIT_RETRY_MS: u64 = 100;
 /// How long a blocking command over several slots waits for a silent group, before it takes its other keys out of order.
 pub const REMOTE_WAIT_ORDER_MS: u64 = 1000;
 
+/// How long a request for an unknown script waits for the groups that may have it, and then for its own to cache it.
+pub const SCRIPT_LOOKUP_MS: u64 = 1000;
+
 /// A blocking command over several slots becomes one command for each key, each with a copy of the options. These bound
 /// the keys, and the sum of those copies.
 pub const REMOTE_WAIT_KEYS_MAX: usize = 10_000;

@@ -476,6 +476,15 @@ impl Database {
         self.volatile_hashes = keys.volatile_hashes;
     }
 
+    /// The number of keys in `slots`. O(slots).
+    pub fn len_in(&self, slots: &SlotSet) -> usize {
+        let counts = self
+            .slot_counts
+            .counts()
+            .filter(|(slot, _)| slots.contains(*slot));
+        counts.map(|(_, count)| count as usize).sum()
+    }
+
     /// Records a `SWAPDB`, after which `WATCH` sees every key as changed.
     pub(super) fn mark_swapped(&mut self, version: u64) {
         self.tombstones.merge_flush_version(version);

@@ -34,12 +34,22 @@ impl SlotCounts {
 
     /// The slots that have keys, in no particular order.
     pub fn occupied_slots(&self) -> impl Iterator<Item = u16> {
+        self.counts().map(|(slot, _)| slot)
+    }
+
+    /// Those slots, each with its count.
+    pub fn counts(&self) -> impl Iterator<Item = (u16, u32)> {
         let blocks = (0..).step_by(COUNTS_PER_BLOCK).zip(&self.0);
         blocks
             .filter_map(|(first, block)| Some((first..).zip(block.as_deref()?)))
             .flatten()
             .filter(|(_, count)| **count > 0)
-            .map(|(index, _)| (index % STRIPES * STRIPE_SLOTS + index / STRIPES) as u16)
+            .map(|(index, count)| {
+                (
+                    (index % STRIPES * STRIPE_SLOTS + index / STRIPES) as u16,
+                    *count,
+                )
+            })
     }
 }
 

@@ -1,16 +1,19 @@
 //! One core's state for routing commands in a cluster whose slots are partitioned over several Raft groups. It also
 //! counts the commands whose behaviour would change after a *split*, which divides a group's slots between two groups.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
+use crate::base::clock;
+use crate::base::limits::SCRIPT_LOOKUP_MS;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::{Catalog, ServedSlots};
+use crate::command::fan_out::script_bodies;
 use crate::command::session::Session;
 use crate::command::{Sha, Spec, is_keyspace_wide};
 use crate::node::groups::Routes;
 use crate::node::groups::events::EventKind;
 use crate::node::groups::usage::{CoreCommandCounts, PartitioningStats, SplitImpact};
-use crate::shard::{ForwardedCommand, RemoteWait};
+use crate::shard::{Caller, ForwardedCommand, RemoteWait};
 
 /// The maximum number of scripts that a core remembers until they appear in the replicated script cache. That cache is
 /// part of the *catalog*, the replicated state other than keys.
@@ -23,6 +26,15 @@ pub enum StreamStatus {
     Closed,
     Requested,
     Open,
+}
+
+/// How far a client's search for scripts in other groups has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ScriptLookup {
+    /// Holds the sequence number of its reply, which the client does not get.
+    InFlight(u32),
+    /// Holds the time, on the monotonic clock. The client's request has yet to be dispatched again.
+    Done(u64),
 }
 
 #[derive(Default)]
@@ -53,6 +65,8 @@ pub struct RoutingState {
     unreplicated_scripts: Vec<(Sha, Vec<u8>)>,
     /// The scripts that this core has sent to each group since the catalog last changed.
     sent_scripts: HashSet<(u16, Sha)>,
+    /// By client id.
+    pub script_lookups: BTreeMap<u64, ScriptLookup>,
     catalog_revision: u64,
 }
 
@@ -130,16 +144,40 @@ impl RoutingState {
 
     /// Remembers a script that the catalog does not have yet. Returns false if this core already remembers it.
     pub fn remember_script(&mut self, sha: Sha, body: &[u8]) -> bool {
-        let is_new = self
-            .unreplicated_scripts
-            .iter()
-            .all(|(known, _)| *known != sha);
+        let is_new = !self.remembers_script(sha);
         if is_new {
             self.unreplicated_scripts
                 .truncate(UNREPLICATED_SCRIPTS_MAX - 1);
             self.unreplicated_scripts.insert(0, (sha, body.to_vec()));
         }
         is_new
+    }
+
+    pub fn remembers_script(&self, sha: Sha) -> bool {
+        self.unreplicated_scripts
+            .iter()
+            .any(|(known, _)| *known == sha)
+    }
+
+    /// Remembers the scripts in a forwarded command's `reply`, if that ends a lookup.
+    #[inline]
+    pub fn on_forwarded_reply(&mut self, caller: &Caller, reply: &[u8]) {
+        if let Some(lookup) = self.script_lookups.get_mut(&caller.client)
+            && *lookup == ScriptLookup::InFlight(caller.seq)
+        {
+            *lookup = ScriptLookup::Done(clock::monotonic_ms());
+            for body in script_bodies(reply) {
+                self.remember_script(Sha::from_body(body), body);
+            }
+        }
+    }
+
+    /// Forgets the lookups whose requests have not come back, as when a client has left.
+    pub fn expire_script_lookups(&mut self) {
+        self.script_lookups.retain(|_, lookup| match lookup {
+            ScriptLookup::InFlight(_) => true,
+            ScriptLookup::Done(done_ms) => clock::monotonic_ms() < *done_ms + SCRIPT_LOOKUP_MS,
+        });
     }
 
     /// Keeps the first of each run of `slots` that one group serves.

@@ -128,6 +128,7 @@ impl Engine {
                 self.refusal_error(reason).encode(&mut bytes);
                 bytes.into()
             });
+            self.outbox.routing.on_forwarded_reply(&caller, &reply);
             let mut client = clients.client(caller.client);
             if let Some(client) = &mut client {
                 for (group, index) in write_position.into_iter().chain(fan_out_write_positions) {
@@ -228,6 +229,7 @@ impl Engine {
     /// and sends changed routes to all cores. Called about ten times a second.
     pub(super) fn tick_groups(&mut self) {
         self.renew_event_demands();
+        self.outbox.routing.expire_script_lookups();
         self.publish_split_statistics();
         self.report_key_cleanup_status();
         let Some(raft) = &self.raft else {

@@ -98,6 +98,14 @@ impl ForwardedCommandReply {
         }
     }
 
+    /// Copies the error of this reply.
+    pub(super) fn error_for(&self, caller: Caller) -> ForwardedCommandReply {
+        ForwardedCommandReply {
+            result: self.result.clone(),
+            ..ForwardedCommandReply::new(caller, Bytes::new())
+        }
+    }
+
     pub(super) fn is_uncertain(&self) -> bool {
         matches!(&self.result, Err(reason) if !reason.had_no_effect())
     }

@@ -15,6 +15,7 @@
 //! | `serve`, `reserve` | run the commands that nodes of other groups forward to this group, within `maxmemory` |
 //! | `fan_out`, `waits`, `parts` | run keyspace-wide and blocking commands as parts, under `keyspace-scope cluster` |
 //! | `transactions` | runs commands and transactions over several slots atomically, under the same setting |
+//! | `scripts` | finds a script that `EVAL` has cached in another group |
 //! | `cuts` | takes a checkpoint of each group at one instant, for backups |
 //! | `events` | brings other groups' key events to this node's blocked, tracking and subscribed clients |
 //! | `mirror` | copies the shared catalog from the first group, which owns slot 0 |
@@ -80,6 +81,7 @@ pub mod moves;
 mod order_model_tests;
 mod parts;
 mod reserve;
+mod scripts;
 mod serve;
 mod splits;
 pub mod survey;
@@ -170,6 +172,7 @@ impl Groups {
         let forwarding = Forwarding::new(&node, &gossip);
         let locks = Locks::new(&node);
         let resolver = Resolver::new(&node, &leader_calls, &locks);
+        let transactions = Transactions::new(&node, &gossip, &forwarding, &resolver);
         let output = Output::new(&node);
         let user_leases = UserLeases::new(&node, &gossip, &mirror, &output);
         let wait_queues = Rc::default();
@@ -187,13 +190,13 @@ impl Groups {
         );
         let groups = Rc::new(Groups {
             server: ForwardedCommandServer::new(&node, &gossip, &locks, &mirror),
-            transactions: Transactions::new(&node, &gossip, &forwarding, &resolver),
             clients: ClusterClients::new(&node, &output, &leader_calls, &user_leases.settler),
             cuts: Cuts::new(&node, &locks),
             event_source: EventSource::new(&node),
             waits: RemoteWaits::new(
                 &node,
                 &forwarding,
+                &transactions,
                 &output,
                 &event_listener,
                 &wait_queues,
@@ -207,6 +210,7 @@ impl Groups {
             mirror,
             forwarding,
             resolver,
+            transactions,
             output,
             user_leases,
             event_listener,
@@ -258,10 +262,15 @@ impl Groups {
                     self.forwarding
                         .push_reply(ForwardedCommandReply::returned(command, OVERTAKEN_MESSAGE));
                 }
+                Placement::AllSlots if scripts::is_lookup(&command) => {
+                    scripts::start_lookup(&self.forwarding, command)
+                }
                 Placement::AllSlots if self.transactions.is_flush_over_groups(&command) => {
                     transactions.push(command)
                 }
-                Placement::AllSlots => fan_out::start(&self.forwarding, command, is_overdue),
+                Placement::AllSlots => {
+                    fan_out::start(&self.forwarding, &self.transactions, command, is_overdue)
+                }
                 Placement::SeveralSlots => transactions.push(command),
                 _ => self.forwarding.queue(command, is_overdue, now_ms),
             }

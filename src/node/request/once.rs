@@ -14,6 +14,7 @@ use crate::net::resp::{Args, Error, Failure, OwnedArgs};
 use crate::node::core::engine::Engine;
 
 use super::reserve::reserve_memory;
+use super::routing::script_lookup::must_look_up_script;
 use super::transaction::Submission;
 
 const EVENTUAL_UNSUPPORTED: Error = Error::from_static(
@@ -58,7 +59,8 @@ pub(super) fn run_once(
     if let Some(error) = engine.routing_error(client, target).filter(|_| !is_local) {
         return engine.refuse(client, error);
     }
-    if engine.must_wait_to_submit(client, target, durability)
+    if spec.group == Group::Scripting && must_look_up_script(engine, client, id, spec, args)
+        || engine.must_wait_to_submit(client, target, durability)
         || spec.group == Group::Scripting
             && !engine.count_subscribers(client, id, Scripts::Single(spec, args))
     {

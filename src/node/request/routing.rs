@@ -2,6 +2,8 @@
 //! group's slot is forwarded or redirected, and one over several slots is rejected unless it can be divided. A cluster
 //! of one group runs all cross-slot requests, and counts them so that `RAFT SPLIT` can warn about them.
 
+pub(super) mod script_lookup;
+
 use crate::base::config::{Consistency, Durability};
 use crate::base::error::Unavailable;
 use crate::base::limits::FORWARD_BYTES_PER_CLIENT_MAX;
@@ -22,6 +24,7 @@ use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::scope::{answers_for_other_groups, has_cluster_scope, is_cluster_scope};
 use super::write::wakeups::may_wake_waiter;
+use script_lookup::must_look_up_script;
 
 impl Engine {
     /// Routes a keyspace command by its placement: the slot or Raft group in which it must run.
@@ -32,7 +35,10 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { spec, args, .. } = request;
+        let Request { id, spec, args } = request;
+        if spec.group == Group::Scripting && must_look_up_script(self, client, id, spec, args) {
+            return Flow::Retry;
+        }
         let mut target = placement_in_scope(spec, args, has_cluster_scope(self, client));
         if self.orders_writes(client) {
             match order_in_pipeline(self, client, (spec, args), target) {

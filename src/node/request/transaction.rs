@@ -42,6 +42,7 @@ use super::handlers::{SessionHandlers, session_handler};
 use super::once::check_transaction_once;
 use super::reserve::reserve_memory_for_transaction;
 use super::routing::refusal_of_earlier_write;
+use super::routing::script_lookup::must_look_up_queued_scripts;
 use super::scope::{is_cluster_scope, multi_shard_header_slot};
 use super::transaction_order::{keep_reply_for_exec, run_early_commands, select_early_commands};
 use super::{monitor, once};
@@ -269,6 +270,9 @@ impl Engine {
         }
         // Wait for the key versions that WATCH requested.
         if client.awaits_watch_versions() {
+            return Flow::Retry;
+        }
+        if must_look_up_queued_scripts(self, client, id) {
             return Flow::Retry;
         }
         let receipt = options.once.map(|once| Placement::Slot(slot_of(once.key)));

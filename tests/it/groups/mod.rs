@@ -14,6 +14,7 @@
 //! - `commands`: what clients of a partitioned cluster see.
 //! - `client_addresses`: the client that the logs name for a forwarded command.
 //! - `scope`, `scope_blocking`, `scope_events`, `scope_transactions`, `scope_scripts`: `keyspace-scope cluster`.
+//! - `one_instant`: pops, stream reads, `KEYS` and `DBSIZE` that race with writes in several groups.
 //! - `ordered_pipelines`: the order in which a pipeline's writes become visible.
 //! - `cuts`: backups and exports of all groups at one instant.
 //! - `bootstrap`: a cluster that starts partitioned, and groups that fail.
@@ -39,6 +40,7 @@ mod large_keys;
 mod memory;
 mod move_clients;
 pub mod moves;
+mod one_instant;
 mod ordered_pipelines;
 mod outages;
 mod pops;

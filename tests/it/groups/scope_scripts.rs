@@ -61,15 +61,11 @@ fn a_script_that_one_group_cannot_run_refuses_the_transaction() {
         await_reply(&cluster, node, &format!("SET {{{key}}}probe 1"), "OK");
     }
 
-    // Only the first group caches this script, and the second group's node has not seen it.
+    // No group has cached this script.
     let local_sha = cluster
         .connect(nodes[0])
         .run("EVAL return(redis.sha1hex('return(7)')) 1 b")
         .text();
-    expect_replies(
-        &mut cluster.connect(nodes[0]),
-        &[("EVAL return(7) 1 b", ":7")],
-    );
     for (call, reason) in [
         (&*format!("EVALSHA {local_sha}"), "NOSCRIPT"),
         ("FCALL unknown", "Function not found"),
@@ -90,6 +86,57 @@ fn a_script_that_one_group_cannot_run_refuses_the_transaction() {
         "INCR b",
     ];
     assert_eq!(exec(&mut connection, &cached_on_the_way), "[:7 :7 :1]");
+}
+
+#[test]
+fn a_script_that_eval_has_cached_is_found_through_every_node_for_every_group() {
+    let mut cluster = Cluster::on_loopback(3, PATIENT).with_cores(&[2, 1, 4]);
+    let nodes = three_groups(&mut cluster);
+    let (mut author, mut count) = (cluster.connect(nodes[0]), 0);
+    let mut new_script = || {
+        count += 1;
+        let body = format!("return(KEYS[1]..{count})");
+        author.run(&format!("EVAL {body} 1 b"));
+        let sha = author.run(&format!("EVAL return(redis.sha1hex(ARGV[1])) 0 {body}"));
+        (sha.text(), count)
+    };
+    let mut connection = cluster.connect(nodes[2]);
+    for key in ["b", "c", "a"] {
+        for command in [
+            "EVALSHA",
+            "EVALSHA_RO",
+            &format!("WITH ONCE {{{key}}}id 60000 EVALSHA"),
+        ] {
+            let (sha, count) = new_script();
+            let lines = [format!("{command} {sha} 1 {key}"), format!("INCR {key}")];
+            let replies = connection.pipeline(&lines).unwrap();
+            assert_eq!(
+                format_reply(&replies[0]),
+                format!("{key}{count}"),
+                "{command}"
+            );
+            assert!(replies[1].int() > 0);
+        }
+    }
+    let (sha, count) = new_script();
+    let calls = ["c", "a"].map(|key| format!("EVALSHA {sha} 1 {key}"));
+    assert_eq!(
+        exec(&mut connection, &[&calls[0], &calls[1]]),
+        format!("[c{count} a{count}]")
+    );
+    let (sha, unknown) = (new_script().0, "0".repeat(40));
+    let miss = format!("EVALSHA {unknown} 1 a");
+    expect_replies(
+        &mut connection,
+        &[
+            (&format!("SCRIPT EXISTS {sha} {unknown}"), "[:1 :0]"),
+            (&miss, "-NOSCRIPT"),
+            ("SCRIPT FLUSH", "OK"),
+            (&format!("EVALSHA {sha} 1 c"), "-NOSCRIPT"),
+        ],
+    );
+    cluster.pause(nodes[1]);
+    expect_replies(&mut connection, &[(&miss, "-NOSCRIPT")]);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::base::limits::{
 use crate::base::metrics::KeyspaceInfo;
 use crate::base::slot::SlotRange;
 use crate::base::slot_set::SlotSet;
+use crate::catalog::Feature;
 use crate::command::fan_out::{COUNT_ID, FLUSH_ID, RANDOM_KEY_ID, SCAN_ID, take_key_counts};
 use crate::command::{decode_queued_command, merge_scan_parts};
 use crate::data::keyspace::ScanOrderRange;
@@ -18,6 +19,7 @@ use crate::net::resp::{
 };
 use crate::node::groups::calls::Forwarding;
 use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::transactions::Transactions;
 use crate::rt::net;
 
 use super::{FanOut, Part};
@@ -54,12 +56,14 @@ impl FanOut {
     /// Runs a client's command, which is encoded as a mutation. Returns the encoded reply.
     pub(super) async fn run(
         &mut self,
+        transactions: &Rc<Transactions>,
         command: &[u8],
         protocol: Protocol,
     ) -> Result<Vec<u8>, Failure> {
         let (mut spans, mut out, all) = (Vec::new(), Vec::new(), SlotSet::all());
         let (spec, db, args) = decode_queued_command(command, &mut spans).ok_or(Error::SYNTAX)?;
         self.db = db;
+        let is_one_instant = self.forwarding.node.catalog().supports(Feature::OneInstant);
         let reply = match spec.name {
             "scan" => {
                 let step = self.scan(&all, &Vec::from_iter(args.iter_from(1))).await?;
@@ -71,8 +75,17 @@ impl FanOut {
             "keys" => {
                 let count = i64::MAX.to_string();
                 let arguments = [b"0", &b"MATCH"[..], args.get(1), b"COUNT", count.as_bytes()];
-                self.scan(&all, &arguments).await?.encode_keys(&mut out);
+                let scan = async |fan_out: &mut FanOut| fan_out.scan(&all, &arguments).await;
+                let step = match is_one_instant {
+                    true => self.at_one_instant(transactions, scan).await?.0,
+                    false => scan(self).await?,
+                };
+                step.encode_keys(&mut out);
                 return Ok(out);
+            }
+            "dbsize" if is_one_instant => {
+                let ((), count) = self.at_one_instant(transactions, async |_| Ok(())).await?;
+                Reply::Int(count as i64)
             }
             "dbsize" => {
                 let counts = self.count_keys(u8::MAX).await?;
@@ -82,7 +95,20 @@ impl FanOut {
                         .map_or(0, |info| info.keys as i64),
                 )
             }
-            "randomkey" => pick_by_weight(&self.cover(&all, RANDOM_KEY_ID, &[]).await?),
+            "randomkey" => {
+                let pick = async |fan_out: &mut FanOut| {
+                    Ok(pick_by_weight(
+                        &fan_out.cover(&all, RANDOM_KEY_ID, &[]).await?,
+                    ))
+                };
+                match pick(self).await? {
+                    // The groups may have been empty at different times.
+                    Reply::Null if is_one_instant => {
+                        self.at_one_instant(transactions, pick).await?.0
+                    }
+                    reply => reply,
+                }
+            }
             "flushall" | "flushdb" => self.flush(command).await?,
             "cluster|countkeysinslot" | "cluster|getkeysinslot" => self.keys_in_slot(args).await?,
             name => unreachable!("{name} does not cover all slots"),

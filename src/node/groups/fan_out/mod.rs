@@ -1,12 +1,13 @@
 //! Runs a keyspace-wide command in all groups, under `keyspace-scope cluster`. Each group gets a *part*
-//! (`command/fan_out.rs`) through the forwarder, and `commands.rs` combines the results. Under either scope, it also
-//! reads the keys of one slot from their leader.
+//! (`command/fan_out.rs`) through the forwarder, and `commands.rs` combines the results, which `instant.rs` makes those
+//! of one instant. Under either scope, it also reads the keys of one slot from their leader.
 //!
 //! Invariant: every slot is covered exactly once, or the command fails. The parts in flight name disjoint slots, each
 //! reply says which of them it has covered, and only the others are requested again. So an outdated map of the groups
 //! costs a round trip, and never a key.
 
 mod commands;
+mod instant;
 
 pub use commands::count_keys;
 
@@ -27,6 +28,7 @@ use crate::net::resp::{Error, Failure, Protocol, Token, parse_int};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::groups::ForwardedCommandReply;
 use crate::node::groups::calls::Forwarding;
+use crate::node::groups::transactions::Transactions;
 use crate::node::order::submission::internal_caller;
 use crate::rt;
 use crate::shard::{Caller, ForwardedCommand};
@@ -209,7 +211,13 @@ fn divide(slots: &SlotSet, mut owned_sets: Vec<SlotSet>, map: &GroupMap) -> Vec<
 }
 
 /// Runs a command whose placement is `AllSlots`. Its connection has no other request in flight.
-pub fn start(forwarding: &Rc<Forwarding>, command: ForwardedCommand, is_overdue: bool) {
+pub fn start(
+    forwarding: &Rc<Forwarding>,
+    transactions: &Rc<Transactions>,
+    command: ForwardedCommand,
+    is_overdue: bool,
+) {
+    let transactions = transactions.clone();
     let mut fan_out = FanOut {
         client: Caller {
             protocol: Protocol::Resp2,
@@ -221,7 +229,10 @@ pub fn start(forwarding: &Rc<Forwarding>, command: ForwardedCommand, is_overdue:
     };
     rt::spawn(async move {
         let caller = command.caller;
-        let reply = match fan_out.run(&command.command, caller.protocol).await {
+        let reply = match fan_out
+            .run(&transactions, &command.command, caller.protocol)
+            .await
+        {
             Ok(reply) => ForwardedCommandReply {
                 fan_out_write_positions: fan_out.write_positions,
                 ..ForwardedCommandReply::new(caller, reply.into())

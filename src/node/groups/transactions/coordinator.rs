@@ -46,7 +46,17 @@ enum Interruption {
     Reply(ForwardedCommandReply),
 }
 
+/// Whom a transaction serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Request,
+    /// A blocking command, which must go on with its other keys while a group is down. So it is
+    /// [revocable](Attempt::is_revocable): a pop writes in one group only, and entries of a stream stay pending.
+    Wait,
+}
+
 struct Coordinator<'g> {
+    purpose: Purpose,
     transactions: &'g Rc<Transactions>,
     caller: Caller,
     durability: Durability,
@@ -84,11 +94,13 @@ impl Transactions {
     pub(super) async fn coordinate(
         self: &Rc<Self>,
         request: &ForwardedCommand,
+        purpose: Purpose,
         is_overdue: bool,
         undecided: Option<oneshot::Sender<()>>,
     ) -> ForwardedCommandReply {
         let transfer_ms = request.command.len() as u64 / FORWARD_BYTES_PER_MS;
         let coordinator = Coordinator {
+            purpose,
             transactions: self,
             caller: request.caller,
             durability: request.durability,
@@ -345,6 +357,7 @@ impl Coordinator<'_> {
             timeout_ms: self.lock_timeout_ms,
             is_resp3: self.caller.protocol == Protocol::Resp3,
             is_only_if_absent: division.is_only_if_absent,
+            is_revocable: self.purpose == Purpose::Wait,
             participants,
             decider,
         };

@@ -69,13 +69,14 @@ pub(super) fn can_merge(request: &ForwardedCommand) -> bool {
         && mutation::trailer(&request.command, header, Trailer::SubscriberCounts).is_none()
 }
 
-/// The transaction of `requests`, which have the same [`Terms`].
+/// The transaction of `requests`, which have the same [`Terms`]. `watched` are its encoded watched keys.
 pub(super) fn merge<'r>(
+    watched: &[u8],
     requests: impl Iterator<Item = &'r ForwardedCommand> + Clone,
 ) -> ForwardedCommand {
     let first = requests.clone().next().expect("a request");
     let (commands, mut command) = (requests.clone().map(|one| &one.command[..]), Vec::new());
-    let arguments = Vec::from_iter([&[][..]].into_iter().chain(commands));
+    let arguments = Vec::from_iter([watched].into_iter().chain(commands));
     mutation::write_slices(
         &mut command,
         EXEC_ID,

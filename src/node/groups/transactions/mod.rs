@@ -6,14 +6,18 @@
 //! | `pipeline` | the client's node | orders each connection's requests |
 //! | `merge` | the client's node | makes one transaction of pipelined commands |
 //! | `sharing` | the client's node | lets several connections share such a transaction |
+//! | `attempts` | the client's node | makes one transaction of a blocking command's parts |
+//! | `hold` | the client's node | locks all slots for a keyspace-wide read |
 //! | `commit` | the client's node | decides the next step of an attempt, without I/O |
 //! | `coordinator` | the client's node | sends the steps through the forwarder |
 //! | `turns` | the client's node | lets one of its transactions at a time compete for a slot |
 //! | `lock_queue` | each leader | keeps new locks from starving waiting commands, splits and moves |
 //! | `resolver` | each leader | ends the locks whose coordinator is silent, and drops the decisions that nobody needs |
 
+mod attempts;
 mod commit;
 mod coordinator;
+mod hold;
 mod lock_queue;
 mod merge;
 mod pipeline;

@@ -12,6 +12,7 @@ use crate::shard::ForwardedCommand;
 use crate::shard::connection_order::{ConnectionId, connection};
 
 use super::Transactions;
+use super::coordinator::Purpose;
 use super::merge::{Room, Terms, can_merge, merge, unmerge};
 use super::sharing::Shared;
 
@@ -96,7 +97,10 @@ impl Transactions {
             for request in &*run {
                 let reply = match refusal.clone().filter(|_| !request.caller.is_read) {
                     Some(reason) => ForwardedCommandReply::failed(request.caller, reason),
-                    None => self.coordinate(request, is_overdue, None).await,
+                    None => {
+                        self.coordinate(request, Purpose::Request, is_overdue, None)
+                            .await
+                    }
                 };
                 is_overdue |= reply.has_timed_out;
                 let is_ordered = self.node.catalog().orders_pipelines();
@@ -113,12 +117,15 @@ impl Transactions {
         is_overdue: &mut bool,
     ) -> Option<Vec<ForwardedCommandReply>> {
         if !*is_overdue {
-            match self.share(run).await {
+            match self.share(run, None).await {
                 Shared::Replies(replies) => return Some(replies),
                 Shared::Returned { has_timed_out } => *is_overdue = has_timed_out,
+                Shared::Conflict => unreachable!("a pipeline watches no key"),
             }
         }
-        let merged = self.coordinate(&merge(run.iter()), *is_overdue, None).await;
+        let merged = self
+            .coordinate(&merge(&[], run.iter()), Purpose::Request, *is_overdue, None)
+            .await;
         *is_overdue |= merged.has_timed_out;
         unmerge(run.iter(), &merged)
     }

@@ -173,11 +173,12 @@ impl Resolver {
             };
             decision = position;
         }
-        let finish = |(attempt, outcome)| match outcome {
-            1 => self.finish_locally(attempt, Verdict::Commit(decision)),
-            _ => self.finish_locally(attempt, Verdict::Abort),
+        let finish = |(index, attempt): (usize, &Attempt)| match outcomes.get(index) {
+            Some(1) => Some(self.finish_locally(attempt, Verdict::Commit(decision))),
+            None if !attempt.is_revocable => None,
+            _ => Some(self.finish_locally(attempt, Verdict::Abort)),
         };
-        let finished = attempts.iter().zip(outcomes).map(finish);
+        let finished = attempts.iter().enumerate().filter_map(finish);
         self.node.unless_stopped(join_all(finished)).await;
     }
 

@@ -2,7 +2,8 @@
 //! its own would take commits of its own, and wait for the others' locks.
 //!
 //! A *lane* has the pipelines that need the same groups, so a group that is down holds up only its own clients. It starts
-//! a transaction with all that wait, as soon as the previous one is decided.
+//! a transaction with all that wait, as soon as the previous one is decided. The attempts of blocked clients share lanes of
+//! their own, one for each list of guards.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -13,13 +14,15 @@ use futures::channel::oneshot;
 use crate::base::error::Unavailable;
 use crate::base::limits::{SHARED_COMMAND_BYTES_MAX, SHARED_TRANSACTION_WAIT_MS};
 use crate::base::slot::slot_of;
-use crate::command::cross_group::is_divisible;
+use crate::command::cross_group::{is_divisible, key_slots};
 use crate::command::decode_queued_command;
+use crate::net::resp::is_null_reply;
 use crate::node::groups::ForwardedCommandReply;
 use crate::rt::{self, net};
 use crate::shard::ForwardedCommand;
 
 use super::Transactions;
+use super::coordinator::Purpose;
 use super::merge::{Room, Terms, merge, unmerge};
 
 /// The lanes that have a task.
@@ -29,6 +32,8 @@ pub type Lanes = BTreeMap<LaneId, VecDeque<Waiting>>;
 pub struct LaneId {
     terms: Terms,
     groups: BTreeSet<u16>,
+    /// Set for the attempts of blocked clients.
+    guards: Option<Vec<u8>>,
 }
 
 /// Consecutive requests of a connection that wait in a lane.
@@ -44,6 +49,8 @@ pub(super) enum Shared {
     Returned {
         has_timed_out: bool,
     },
+    /// They have not run, because a guard does not hold.
+    Conflict,
 }
 
 const UNSENT: Shared = Shared::Returned {
@@ -51,9 +58,13 @@ const UNSENT: Shared = Shared::Returned {
 };
 
 impl Transactions {
-    /// Runs requests that can be merged in a shared transaction, if they qualify.
-    pub(super) async fn share(self: &Rc<Self>, run: &Rc<[ForwardedCommand]>) -> Shared {
-        let Some(id) = self.lane_of(run) else {
+    /// Runs requests that can be merged in a shared transaction, if they qualify. A blocked client's have `guards`.
+    pub(super) async fn share(
+        self: &Rc<Self>,
+        run: &Rc<[ForwardedCommand]>,
+        guards: Option<&[u8]>,
+    ) -> Shared {
+        let Some(id) = self.lane_of(run, guards) else {
             return UNSENT;
         };
         let (outcome, receiver) = oneshot::channel();
@@ -77,13 +88,15 @@ impl Transactions {
 
     /// Only requests that lock can gain. A shared transaction names no client, so its commands must be unlikely to appear
     /// in the command logs.
-    fn lane_of(&self, run: &[ForwardedCommand]) -> Option<LaneId> {
+    fn lane_of(&self, run: &[ForwardedCommand], guards: Option<&[u8]>) -> Option<LaneId> {
         let first = run.first().filter(|first| !first.caller.is_read)?;
         let (mut groups, mut spans) = (BTreeSet::new(), Vec::new());
         for request in run {
             let (spec, _, args) = decode_queued_command(&request.command, &mut spans)?;
             let is_small = request.command.len() <= SHARED_COMMAND_BYTES_MAX;
-            if !is_small || !spec.is_cheap(args, usize::MAX) && !is_divisible(spec) {
+            let is_cheap =
+                guards.is_some() || spec.is_cheap(args, usize::MAX) || is_divisible(spec);
+            if !is_small || !is_cheap {
                 return None;
             }
             let map = self.node.map();
@@ -91,9 +104,15 @@ impl Transactions {
                 groups.insert(map.owner_of(slot_of(args.get(index))));
             });
         }
+        if let Some(guards) = guards {
+            let (transaction, map) = (merge(guards, run.iter()), self.node.map());
+            let (spec, _, args) = decode_queued_command(&transaction.command, &mut spans)?;
+            groups.extend(key_slots(spec, args).iter().map(|slot| map.owner_of(*slot)));
+        }
         (groups.len() > 1 && groups.iter().all(|group| self.is_up(*group))).then(|| LaneId {
             terms: Terms::of(first),
             groups,
+            guards: guards.map(<[u8]>::to_vec),
         })
     }
 
@@ -101,7 +120,10 @@ impl Transactions {
         let timeout = Duration::from_millis(SHARED_TRANSACTION_WAIT_MS);
         while let Some(pipelines) = self.take_waiting(&id) {
             let (undecided, decision) = oneshot::channel();
-            rt::spawn(self.clone().run_shared(pipelines, undecided));
+            rt::spawn(
+                self.clone()
+                    .run_shared(pipelines, id.guards.clone(), undecided),
+            );
             if net::with_timeout(timeout, decision).await.is_none() {
                 break;
             }
@@ -122,20 +144,29 @@ impl Transactions {
         Some(lane.drain(..count).collect())
     }
 
-    async fn run_shared(self: Rc<Self>, pipelines: Vec<Waiting>, undecided: oneshot::Sender<()>) {
+    async fn run_shared(
+        self: Rc<Self>,
+        pipelines: Vec<Waiting>,
+        guards: Option<Vec<u8>>,
+        undecided: oneshot::Sender<()>,
+    ) {
         let requests = pipelines.iter().flat_map(|waiting| waiting.run.iter());
         let clients = Vec::from_iter(pipelines.iter().map(|waiting| waiting.run[0].caller));
         let parts = &self.forwarding.pending_parts;
         let transaction = ForwardedCommand {
             caller: parts.register_clients(clients),
-            ..merge(requests.clone())
+            ..merge(guards.as_deref().unwrap_or_default(), requests.clone())
         };
-        let merged = self.coordinate(&transaction, false, Some(undecided)).await;
+        let purpose = guards.map_or(Purpose::Request, |_| Purpose::Wait);
+        let merged = self
+            .coordinate(&transaction, purpose, false, Some(undecided))
+            .await;
         parts.forget_clients(&transaction.caller);
         let mut replies = unmerge(requests, &merged).map(Vec::into_iter);
         for Waiting { run, outcome } in pipelines {
             drop(outcome.send(match &mut replies {
                 Some(replies) => Shared::Replies(replies.take(run.len()).collect()),
+                None if is_null_reply(merged.bytes()) => Shared::Conflict,
                 None => Shared::Returned {
                     has_timed_out: merged.has_timed_out,
                 },

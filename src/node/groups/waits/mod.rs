@@ -10,7 +10,9 @@
 //! - A pop has at most one attempt in flight, and none starts once its client is known to have left. The client's core
 //!   returns the elements of one that was already in flight (`core/pop_tracker/`).
 //! - A waiter that leaves after it was woken wakes the next one.
+//! - An attempt over several slots sees one instant, except in the groups that do not respond (`task/attempt.rs`).
 
+mod claims;
 mod task;
 
 use std::cell::Cell;
@@ -23,6 +25,7 @@ use crate::node::groups::calls::Forwarding;
 use crate::node::groups::events::wait_queues::WaitQueues;
 use crate::node::groups::events::{EventKind, EventListener, Output};
 use crate::node::groups::local_node::LocalNode;
+use crate::node::groups::transactions::Transactions;
 use crate::node::groups::user_leases::Holder;
 use crate::shard::{UnblockReason, WaiterId};
 
@@ -30,10 +33,12 @@ use crate::shard::{UnblockReason, WaiterId};
 pub struct RemoteWaits {
     node: Rc<LocalNode>,
     forwarding: Rc<Forwarding>,
+    transactions: Rc<Transactions>,
     output: Rc<Output>,
     listener: Rc<EventListener>,
     wait_queues: Rc<WaitQueues>,
     user_lease: Rc<Holder>,
+    claims: claims::Claims,
     count: Cell<u64>,
     /// `CLIENT PAUSE` holds attempts back.
     is_paused: Cell<bool>,
@@ -43,6 +48,7 @@ impl RemoteWaits {
     pub fn new(
         node: &Rc<LocalNode>,
         forwarding: &Rc<Forwarding>,
+        transactions: &Rc<Transactions>,
         output: &Rc<Output>,
         listener: &Rc<EventListener>,
         wait_queues: &Rc<WaitQueues>,
@@ -51,10 +57,12 @@ impl RemoteWaits {
         Rc::new(RemoteWaits {
             node: node.clone(),
             forwarding: forwarding.clone(),
+            transactions: transactions.clone(),
             output: output.clone(),
             listener: listener.clone(),
             wait_queues: wait_queues.clone(),
             user_lease: user_lease.clone(),
+            claims: claims::Claims::default(),
             count: Cell::new(0),
             is_paused: Cell::new(false),
         })

@@ -1,5 +1,7 @@
 //! The task that runs one remote wait.
 
+mod attempt;
+
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -10,19 +12,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::clock;
 use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{REMOTE_WAIT_ORDER_MS, REMOTE_WAIT_RETRY_MS};
 use crate::base::slot::Placement;
-use crate::command::mutation::{self, Trailer};
-use crate::command::wait_parts::{
-    Readiness, WaitPart, check_divisible, divide, join_stream_replies,
-};
+use crate::catalog::Feature;
+use crate::command::mutation;
+use crate::command::wait_parts::{Readiness, WaitPart, check_divisible, divide};
 use crate::command::{Group, Spec, decode_queued_command, placement, pops};
-use crate::net::resp::{Args, encode, is_null_reply};
+use crate::net::resp::{Args, encode};
 use crate::node::groups::events::EventKind;
 use crate::node::groups::events::wait_queues::{Action, QueueKind, Waiter};
 use crate::node::groups::{ForwardedCommandReply, GroupOutput};
@@ -44,6 +46,8 @@ struct Task {
     waiter: Rc<Waiter>,
     spec: &'static Spec,
     parts: Vec<WaitPart>,
+    /// Equal for waiters with the same keys in the same order.
+    keys_hash: u64,
     pop_id: Option<u64>,
     is_no_touch: bool,
     /// False for a stream read without `BLOCK`.
@@ -59,8 +63,16 @@ struct Task {
     probed_parts: BTreeSet<usize>,
     /// The parts that have yet to be found empty once. Until then the wait does not time out.
     unchecked_parts: BTreeSet<usize>,
-    /// The parts whose first probe holds attempts back: a pop takes its keys in order, and a read takes all at once.
+    /// The parts whose probe holds attempts back: a pop takes its keys in order, and a read takes all at once.
     awaited_parts: BTreeSet<usize>,
+    /// When attempts go on without those parts, on the monotonic clock.
+    awaited_until_ms: u64,
+    /// The parts whose groups may be down, until a probe succeeds. The attempts of other parts leave them out.
+    silent_parts: BTreeSet<usize>,
+    /// The parts have been probed since the last attempt, and the task has not been idle since.
+    has_fresh_probes: bool,
+    /// There are several parts, and the cluster version lets an attempt be a transaction.
+    is_transactional: bool,
     /// The parts whose first check or attempt an outage has prevented, and the last such error.
     skipped_parts: BTreeSet<usize>,
     outage: Option<ForwardedCommandReply>,
@@ -102,11 +114,14 @@ impl RemoteWaits {
             unblock_reason: None.into(),
             waker: Default::default(),
         };
+        let parts = divide(spec, db, args);
         let task = Task {
+            keys_hash: hash_keys(&parts),
+            is_transactional: parts.len() > 1 && self.node.catalog().supports(Feature::OneInstant),
             waits: self.clone(),
             waiter: waiter.into(),
             spec,
-            parts: divide(spec, db, args),
+            parts,
             pop_id: pops::pop_id(&command, header),
             is_no_touch: header.is_no_touch(),
             may_block: spec.blocks(args),
@@ -118,6 +133,9 @@ impl RemoteWaits {
             probed_parts: BTreeSet::new(),
             unchecked_parts: BTreeSet::new(),
             awaited_parts: BTreeSet::new(),
+            awaited_until_ms: 0,
+            silent_parts: BTreeSet::new(),
+            has_fresh_probes: false,
             skipped_parts: BTreeSet::new(),
             outage: None,
             write_positions: Vec::new(),
@@ -128,6 +146,11 @@ impl RemoteWaits {
         }
         rt::spawn(task.run());
     }
+}
+
+fn hash_keys(parts: &[WaitPart]) -> u64 {
+    let keys = parts.iter().flat_map(|part| &part.keys);
+    keys.fold(0, |hash, key| xxh3_64_with_seed(key, hash))
 }
 
 fn has_history_id(spec: &Spec, args: Args<'_>) -> bool {
@@ -152,6 +175,7 @@ impl Task {
             Break(reply) => reply,
         };
         let (waits, caller) = (self.waits, self.waiter.request.caller);
+        waits.claims.release(self.waiter.id);
         waits.wait_queues.remove(&self.waiter, &self.parts);
         waits.report_unblock_result(self.waiter.unblock_reason.take().as_ref(), false);
         waits
@@ -194,7 +218,7 @@ impl Task {
         } else {
             u64::MAX
         };
-        self.start_first_checks();
+        self.start_first_checks().await?;
         loop {
             let (now_ms, is_checked) = (clock::monotonic_ms(), self.unchecked_parts.is_empty());
             if is_checked && self.may_block {
@@ -210,14 +234,14 @@ impl Task {
                 }
                 None => {}
             }
-            if now_ms >= started_ms + REMOTE_WAIT_ORDER_MS && !self.needs_all_parts() {
+            if now_ms >= self.awaited_until_ms && (is_checked || !self.needs_all_parts()) {
                 self.awaited_parts.clear();
             }
             if now_ms >= claim_due_ms {
                 claim_due_ms = now_ms + REMOTE_WAIT_RETRY_MS;
                 (0..self.parts.len()).for_each(|part| self.start_probe(part, Duration::ZERO));
             }
-            let sleep_ms = if is_checked {
+            let sleep_ms = if is_checked && self.awaited_parts.is_empty() {
                 deadline_ms.min(claim_due_ms) - now_ms
             } else {
                 REMOTE_WAIT_RETRY_MS
@@ -240,22 +264,7 @@ impl Task {
                     };
                     self.skip_attempt(part, error)?;
                 }
-                Some((first, Action::Attempt)) => {
-                    let last = if self.is_stream_read() {
-                        self.parts.len()
-                    } else {
-                        first
-                    };
-                    let is_attempt = |_: &usize, action: &mut Action| *action == Action::Attempt;
-                    let parts = Vec::from_iter(
-                        waiter
-                            .actions
-                            .borrow_mut()
-                            .extract_if(first..=last, is_attempt)
-                            .map(|(part, _)| part),
-                    );
-                    self.attempt(&parts).await?;
-                }
+                Some((first, Action::Attempt)) => self.attempt(first).await?,
             }
         }
     }
@@ -271,20 +280,37 @@ impl Task {
 
     /// Probes keep an idle worker out of the log, resolve `$`, and find a missing consumer group before another stream
     /// has delivered entries. Unlike an attempt, a probe of a group that is down holds up no other part.
-    fn start_first_checks(&mut self) {
+    async fn start_first_checks(&mut self) -> Progress {
         self.unchecked_parts.extend(0..self.parts.len());
         let is_idle_worker = self.waiter.request.is_likely_to_block && !self.is_stream_read();
         if self.parts.len() == 1 && !self.has_relative_ids && !is_idle_worker {
             self.waiter.actions.borrow_mut().insert(0, Action::Attempt);
-            return;
+            return Continue(());
         }
-        for part in 0..self.parts.len() {
-            let group = self.waits.node.map().owner_of(self.parts[part].slot);
-            if self.needs_all_parts() || self.waits.node.leader_of(group).is_some() {
+        if self.is_transactional && self.has_relative_ids {
+            return self.resolve_ids().await;
+        }
+        self.await_probes(0..self.parts.len());
+        Continue(())
+    }
+
+    /// Probes `parts`, and holds attempts back until their groups have responded or are taken to be down.
+    fn await_probes(&mut self, parts: impl IntoIterator<Item = usize>) {
+        self.has_fresh_probes = true;
+        self.awaited_until_ms = clock::monotonic_ms() + REMOTE_WAIT_ORDER_MS;
+        for part in parts {
+            if self.needs_all_parts() && self.unchecked_parts.contains(&part)
+                || self.waits.node.leader_of(self.group_of(part)).is_some()
+            {
                 self.awaited_parts.insert(part);
             }
+            self.silent_parts.insert(part);
             self.start_probe(part, Duration::ZERO);
         }
+    }
+
+    fn group_of(&self, part: usize) -> u16 {
+        self.waits.node.map().owner_of(self.parts[part].slot)
     }
 
     fn next_action(&self) -> Option<(usize, Action)> {
@@ -302,6 +328,7 @@ impl Task {
     /// Waits until the waiter is woken, or a probe returns.
     async fn sleep(&mut self, timeout_ms: u64) -> Progress {
         self.waiter.is_idle.set(self.awaited_parts.is_empty());
+        self.has_fresh_probes &= !self.awaited_parts.is_empty();
         let event = poll_fn(|context| {
             self.waiter.waker.register(context.waker());
             match self.probes.poll_next_unpin(context) {
@@ -348,6 +375,7 @@ impl Task {
     fn on_probe_reply(&mut self, part: usize, reply: ForwardedCommandReply) -> Progress {
         self.probed_parts.remove(&part);
         self.awaited_parts.remove(&part);
+        self.silent_parts.remove(&part);
         let is_first = self.unchecked_parts.contains(&part) || self.skipped_parts.contains(&part);
         // A first attempt also reports a key of another type, creates a consumer, or reads its history.
         let needed = match is_first {
@@ -378,6 +406,7 @@ impl Task {
     fn skip(&mut self, part: usize, error: ForwardedCommandReply) -> Progress {
         #[cfg(feature = "sim")]
         rt::sim::count_interrupted_wait();
+        self.silent_parts.insert(part);
         if self.unchecked_parts.remove(&part) {
             if self.needs_all_parts() {
                 return Break(error);
@@ -398,73 +427,9 @@ impl Task {
         };
         if !self.unchecked_parts.contains(&part) {
             self.skipped_parts.insert(part);
-            self.outage = Some(ForwardedCommandReply {
-                result: error.result.clone(),
-                ..ForwardedCommandReply::new(error.caller, Bytes::new())
-            });
+            self.outage = Some(error.error_for(error.caller));
         }
         self.skip(part, error)
-    }
-
-    fn send_attempt(&self, part: usize) -> impl Future<Output = ForwardedCommandReply> + use<> {
-        let (part, request) = (&self.parts[part], &self.waiter.request);
-        let mut command = part.command.clone();
-        if self.is_no_touch {
-            mutation::set_no_touch(&mut command);
-        }
-        if let Some(id) = self.pop_id {
-            mutation::add_trailer(&mut command, 0, Trailer::PopId, &id.to_le_bytes());
-        }
-        let durability = self
-            .spec
-            .writes()
-            .then(|| request.durability.expect("set by the client's core"));
-        self.waits
-            .forwarding
-            .forward_part(part.slot, command, durability, request.caller, false)
-    }
-
-    /// Runs `parts` concurrently. The wait continues if they find nothing.
-    async fn attempt(&mut self, parts: &[usize]) -> Progress {
-        assert!(
-            parts.len() == 1 || self.is_stream_read(),
-            "a pop has one attempt in flight"
-        );
-        assert!(
-            self.waits.wait_queues.contains(self.waiter.id),
-            "a waiter is queued before its first attempt"
-        );
-        let replies = join_all(parts.iter().map(|part| self.send_attempt(*part))).await;
-        let (caller, mut found, mut failure) = (self.waiter.request.caller, Vec::new(), None);
-        for (part, reply) in parts.iter().zip(replies) {
-            let is_uncertain = reply.is_uncertain();
-            if is_uncertain && let Some(id) = &mut self.pop_id {
-                *id = rand::random();
-                self.waits
-                    .output
-                    .push_output(GroupOutput::PopAbandoned(caller, *id));
-            } else if is_uncertain && self.spec.writes() {
-                return Break(reply);
-            }
-            if is_uncertain || is_outage(&reply) {
-                failure = failure.or(self.skip_attempt(*part, reply).break_value());
-            } else if reply.result.is_err() || reply.bytes().starts_with(b"-") {
-                failure.get_or_insert(reply);
-            } else if is_null_reply(reply.bytes()) {
-                self.on_part_empty(*part);
-            } else {
-                self.write_positions.extend(reply.write_position);
-                found.extend(reply.result);
-            }
-        }
-        let reply = match (&found[..], failure) {
-            // Entries that a consumer group has delivered must reach the client, whatever became of the other streams.
-            (_, Some(error)) if found.is_empty() || !self.spec.writes() => return Break(error),
-            ([], _) => return Continue(()),
-            ([reply], _) => reply.clone(),
-            (replies, _) => join_stream_replies(replies, caller.protocol).into(),
-        };
-        Break(ForwardedCommandReply::new(caller, reply))
     }
 
     fn unserved_reply(&mut self, reason: &UnblockReason) -> ForwardedCommandReply {
