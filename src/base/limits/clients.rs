@@ -15,11 +15,11 @@ pub const SILENT_NODE_QUERY_TIMEOUT_MS: u64 = 50;
 /// How long a node tries to catch up with its log, and then how long its shards may take to apply it.
 pub const NODE_CATCH_UP_MS: u64 = 400;
 
-/// How long `CLIENT KILL` waits for the requests that its clients have in flight. It then drops those that are unsent.
-pub const KILL_DRAIN_MS: u64 = 800;
+/// How long `CLIENT KILL` and the first split wait for the requests that clients have in flight.
+pub const CLIENT_DRAIN_MS: u64 = 800;
 
 const _: () = assert!(2 * NODE_CATCH_UP_MS < NODE_QUERY_TIMEOUT_MS);
-const _: () = assert!(KILL_DRAIN_MS < NODE_QUERY_TIMEOUT_MS);
+const _: () = assert!(CLIENT_DRAIN_MS < NODE_QUERY_TIMEOUT_MS);
 
 /// How long `CLIENT PAUSE` lets a node finish its writes in flight. They may wait for an election or a lock.
 pub const PAUSE_DRAIN_MS: u64 = 3000;

@@ -32,6 +32,8 @@ pub struct AdmissionState {
     /// This node has peers, and its lease on the ACL users has ended.
     pub lacks_user_lease: bool,
     pub former_users: FormerUsers,
+    /// The first split is about to begin, so a connection has one request in flight. On the monotonic clock.
+    pub unpipelined_until_ms: Option<u64>,
     /// The cluster version (the feature level that all members support) is too old for some commands.
     is_cluster_version_outdated: bool,
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
@@ -63,6 +65,7 @@ impl AdmissionState {
             has_long_script: false,
             lacks_user_lease: false,
             former_users: FormerUsers::default(),
+            unpipelined_until_ms: None,
             // Requests can arrive before this core has the catalog (the replicated state other than keys), which holds
             // the cluster version.
             is_cluster_version_outdated: true,
@@ -88,6 +91,15 @@ impl AdmissionState {
         self.is_restoring = catalog.is_restoring();
         self.cluster_pause = Some(catalog.pause());
         self.end_pause_when_due();
+    }
+
+    /// Ends the restrictions that are over. Called about ten times a second.
+    pub fn tick(&mut self, catalog: &Catalog) {
+        let now_ms = clock::monotonic_ms();
+        self.is_retry_due = true;
+        self.former_users.expire(now_ms);
+        self.unpipelined_until_ms
+            .take_if(|until_ms| catalog.is_partitioned() || *until_ms <= now_ms);
     }
 
     /// Whether the cluster replicates from an external server (`REPLICAOF`).

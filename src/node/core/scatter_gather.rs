@@ -64,6 +64,8 @@ pub enum CoreRequest {
     AdoptCatalog,
     /// Respond once the writes that are in flight have run.
     Drain,
+    /// Until the first split, give each connection one request in flight. Respond once those from before have run.
+    StopPipelining,
     /// Deliver another node's invalidations to their `REDIRECT` targets.
     Invalidate(Arc<[PeerInvalidation]>),
     /// Start or end a client pause of this node.
@@ -178,6 +180,8 @@ pub enum Awaited {
     KilledClients { count: usize, busy: BusyClients },
     /// `Drain`
     Writes(BusyClients),
+    /// `StopPipelining`
+    Pipelines(BusyClients),
 }
 
 /// A core's response to a [`CoreRequest`].

@@ -70,8 +70,7 @@ impl Engine {
     #[cold]
     pub fn tick(&mut self) {
         allocator::run_periodic_maintenance();
-        self.admission.is_retry_due = true;
-        self.admission.former_users.expire(clock::monotonic_ms());
+        self.admission.tick(&self.catalog);
         self.report_catalog_once_caught_up();
         if let Some(raft) = &self.raft {
             self.memory.sample(self.layout.cores);

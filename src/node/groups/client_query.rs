@@ -7,6 +7,7 @@
 //! | 3 | find | a `CLIENT ID` (u64) |
 //! | 4 | catch up with the log | |
 //! | 5 | wait for the writes in flight | |
+//! | 6 | stop pipelining for the first split | |
 //!
 //! An answer has a count (u64), whether a client was found, if so its `CLIENT ID`, its core and its id there (u64
 //! each), and then lines of `CLIENT LIST`.
@@ -29,6 +30,7 @@ pub enum NodeQuery {
     Find(u64),
     CatchUp,
     Drain,
+    StopPipelining,
 }
 
 /// What the Raft core asks all cores of its node.
@@ -45,6 +47,7 @@ pub enum CoreQuery {
     AdoptCatalog,
     /// Wait for the writes in flight.
     Drain,
+    StopPipelining,
     Invalidate(Arc<[PeerInvalidation]>),
 }
 
@@ -80,6 +83,7 @@ impl NodeQuery {
             }
             NodeQuery::CatchUp => out.put_u8(4),
             NodeQuery::Drain => out.put_u8(5),
+            NodeQuery::StopPipelining => out.put_u8(6),
         }
     }
 
@@ -102,6 +106,7 @@ impl NodeQuery {
             3 => NodeQuery::Find(bytes.read_u64()?),
             4 => NodeQuery::CatchUp,
             5 => NodeQuery::Drain,
+            6 => NodeQuery::StopPipelining,
             _ => return None,
         })
     }
@@ -117,6 +122,7 @@ impl NodeQuery {
             NodeQuery::Find(id) => CoreQuery::Find(*id),
             NodeQuery::CatchUp => CoreQuery::AdoptCatalog,
             NodeQuery::Drain => CoreQuery::Drain,
+            NodeQuery::StopPipelining => CoreQuery::StopPipelining,
         })
     }
 }

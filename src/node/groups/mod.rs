@@ -177,7 +177,8 @@ impl Groups {
         let user_leases = UserLeases::new(&node, &gossip, &mirror, &output);
         let wait_queues = Rc::default();
         let event_listener = EventListener::new(&node, &gossip, &output, &wait_queues);
-        let splits = Splits::new(&node, &gossip, &fence, &locks);
+        let clients = ClusterClients::new(&node, &output, &leader_calls, &user_leases.settler);
+        let splits = Splits::new(&node, &gossip, &fence, &locks, &clients);
         let unowned = UnownedKeys::new(&node);
         let moves = Moves::new(
             &node,
@@ -190,7 +191,7 @@ impl Groups {
         );
         let groups = Rc::new(Groups {
             server: ForwardedCommandServer::new(&node, &gossip, &locks, &mirror),
-            clients: ClusterClients::new(&node, &output, &leader_calls, &user_leases.settler),
+            clients,
             cuts: Cuts::new(&node, &locks),
             event_source: EventSource::new(&node),
             waits: RemoteWaits::new(

@@ -2,7 +2,9 @@
 //! its clients have run. Each has a timeout, because those may wait for a quorum.
 
 use crate::base::clock;
-use crate::base::limits::{KILL_DRAIN_MS, NODE_CATCH_UP_MS, PAUSE_DRAIN_MS, USER_LEASE_MS};
+use crate::base::limits::{
+    CLIENT_DRAIN_MS, NODE_CATCH_UP_MS, PAUSE_DRAIN_MS, SPLIT_WAIT_MS, USER_LEASE_MS,
+};
 use crate::client::{BusyClients, Clients};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Awaited, CoreResponse, PendingWait};
@@ -25,6 +27,23 @@ pub(super) fn all_busy_clients(clients: &mut impl Clients) -> BusyClients {
         }
     }
     busy
+}
+
+/// Serves `StopPipelining`. A cluster of one group does not track the slots of a connection's requests, so the split would
+/// hold back some of those in flight, and let later ones pass.
+pub(super) fn stop_pipelining(
+    engine: &mut Engine,
+    requester: (usize, u64),
+    clients: &mut impl Clients,
+) {
+    engine.admission.unpipelined_until_ms = Some(clock::monotonic_ms() + SPLIT_WAIT_MS);
+    let busy = all_busy_clients(clients);
+    for (id, _) in busy.iter() {
+        if let Some(client) = clients.client(id) {
+            client.hold_requests_until_idle();
+        }
+    }
+    start_wait(engine, requester, Awaited::Pipelines(busy));
 }
 
 /// Answers the requests of [`start_wait`] that are done. Call it after the core has adopted its shard's catalog.
@@ -69,7 +88,9 @@ fn must_wait(
             let is_busy = engine.admission.former_users.busy_clients.poll(clients);
             is_catching_up && !engine.status.has_peers() || is_busy && waited_ms < USER_LEASE_MS
         }
-        Awaited::KilledClients { busy, .. } => busy.poll(clients) && waited_ms < KILL_DRAIN_MS,
+        Awaited::KilledClients { busy, .. } | Awaited::Pipelines(busy) => {
+            busy.poll(clients) && waited_ms < CLIENT_DRAIN_MS
+        }
         Awaited::Writes(busy) => {
             let has_writes = engine.writes.has_writes()
                 || (engine.raft.as_ref()).is_some_and(|raft| raft.sequencer.has_queued_writes());

@@ -112,6 +112,9 @@ impl Engine {
                 flow,
             );
         }
+        if unlikely(self.admission.unpipelined_until_ms.is_some()) {
+            client.hold_requests_until_idle();
+        }
         if client.has_subscriber_counts() && flow != Flow::Retry {
             client.subscriber_counts = None;
         }

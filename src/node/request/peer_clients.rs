@@ -85,6 +85,7 @@ pub(in crate::node) fn ask_cores(
         CoreQuery::Find(id) => CoreRequest::FindClient(id),
         CoreQuery::AdoptCatalog => CoreRequest::AdoptCatalog,
         CoreQuery::Drain => CoreRequest::Drain,
+        CoreQuery::StopPipelining => CoreRequest::StopPipelining,
         CoreQuery::Invalidate(batch) => CoreRequest::Invalidate(batch),
     };
     let requests = to_each_core(0..engine.layout.cores, request);

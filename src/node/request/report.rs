@@ -21,7 +21,7 @@ use crate::rt;
 use crate::shard::UnblockReason;
 
 use super::cluster::{clear_alarm, spawn_cluster_change, spawn_diff, spawn_move_command};
-use super::core_waits::{all_busy_clients, start_wait};
+use super::core_waits::{all_busy_clients, start_wait, stop_pipelining};
 use super::health::spawn_survey;
 use super::peer_clients::spawn_cluster_request;
 use super::user_lease::spawn_settlement;
@@ -136,6 +136,7 @@ impl Engine {
             CoreRequest::Drain => {
                 return start_wait(self, requester, Awaited::Writes(all_busy_clients(clients)));
             }
+            CoreRequest::StopPipelining => return stop_pipelining(self, requester, clients),
             CoreRequest::Invalidate(batch) => {
                 CoreResponse::Undelivered(self.outbox.tracking.deliver_from_peer(&batch, clients))
             }

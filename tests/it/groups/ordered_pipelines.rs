@@ -1,14 +1,14 @@
 //! With `ordered-pipelines`, a connection's commands take effect in its order. Of three groups, the keys `b`,
 //! `c` and `a` are in the first, the second and the third.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::moves::move_slots;
 use super::scope_transactions::{PATIENT, random_line, three_groups, under_load};
-use super::{await_reply, expect_replies};
+use super::{add_learners, await_reply, expect_replies, split_command};
 use crate::cluster::refusals::{QUEUEING_NODE, check_write_behind_refusal};
 use crate::kit::{Cluster, Connection, Server, TEST_TIMEOUT, eventually, format_reply};
 
@@ -249,4 +249,54 @@ fn a_blocked_client_gets_its_push_from_a_pipeline_over_several_groups() {
         producer.pipeline(&lines).unwrap();
         assert_eq!(format_reply(&waiter.reply().unwrap()), "[{b}signal go]");
     }
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_through_the_first_split() {
+    let mut cluster = Cluster::on_loopback(2, PATIENT).with_cores(&[2, 3]);
+    cluster.bootstrap(1);
+    add_learners(&mut cluster, 1..2);
+    let (is_done, rounds) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    let count_up = |mut connection: Connection, client: usize| {
+        let [a, b] = ["a", "b"].map(|tag| format!("{{{tag}}}{client}"));
+        let lines = [
+            format!("INCR {a}"),
+            format!("INCR {b}"),
+            format!("MGET {a} {b}"),
+        ];
+        let (lines, mut count) = (Vec::from_iter(lines.iter().cycle().take(30)), 0);
+        let start = std::time::Instant::now();
+        while !is_done.load(Relaxed) && start.elapsed() < 2 * TEST_TIMEOUT {
+            for replies in connection.pipeline(&lines).unwrap().chunks(3) {
+                count += 1;
+                let replies = Vec::from_iter(replies.iter().map(format_reply));
+                assert_eq!(
+                    replies.join(" "),
+                    format!(":{count} :{count} [{count} {count}]")
+                );
+            }
+            rounds.fetch_add(1, Relaxed);
+        }
+    };
+    std::thread::scope(|scope| {
+        let clients = [0, 1, 2, 3].map(|client| {
+            let connection = cluster.connect(client % 2);
+            scope.spawn(move || count_up(connection, client))
+        });
+        let await_rounds = || {
+            let enough = rounds.load(Relaxed) + 8;
+            eventually("the clients make progress", || {
+                rounds.load(Relaxed) >= enough || clients.iter().any(|one| one.is_finished())
+            });
+        };
+        await_rounds();
+        await_reply(
+            &cluster,
+            0,
+            &split_command(&cluster, 1..2, "SLOT 8192 FORCE"),
+            "OK",
+        );
+        await_rounds();
+        is_done.store(true, Relaxed);
+    });
 }

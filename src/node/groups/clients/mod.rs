@@ -124,10 +124,19 @@ impl ClusterClients {
     /// Waits until every node that answers has the changes of the catalog that its group has committed. Returns those
     /// nodes.
     pub async fn catch_up_everywhere(self: &Rc<Self>) -> BTreeSet<NodeAddress> {
+        let answers = self.ask(self.all_nodes(), &NodeQuery::CatchUp).await;
+        answers.into_iter().map(|(address, _)| address).collect()
+    }
+
+    /// Waits until no connection of a node that answers has several requests in flight. That lasts until the first split.
+    pub async fn stop_pipelining(self: &Rc<Self>) {
+        self.ask(self.all_nodes(), &NodeQuery::StopPipelining).await;
+    }
+
+    fn all_nodes(&self) -> BTreeSet<NodeAddress> {
         let mut nodes = self.other_nodes();
         nodes.insert(self.node.cluster.address.clone());
-        let answers = self.ask(nodes, &NodeQuery::CatchUp).await;
-        answers.into_iter().map(|(address, _)| address).collect()
+        nodes
     }
 
     async fn ask(

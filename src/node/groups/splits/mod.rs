@@ -35,6 +35,7 @@ use crate::command::moves::MOVE_STEP_ID;
 use crate::data::keyspace::DigestRequest;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::view::address_of;
+use crate::node::groups::clients::ClusterClients;
 use crate::node::groups::fence::Fence;
 use crate::node::groups::gossip::Gossip;
 use crate::node::groups::leader_calls::Request;
@@ -56,6 +57,7 @@ pub struct Splits {
     gossip: Rc<Gossip>,
     fence: Rc<Fence>,
     locks: Rc<Locks>,
+    clients: Rc<ClusterClients>,
     split_lock: TaskLock,
     /// While this leader waits for a new group to request its slots: the split, this leader's term, and the monotonic
     /// time at which the wait began.
@@ -70,12 +72,14 @@ impl Splits {
         gossip: &Rc<Gossip>,
         fence: &Rc<Fence>,
         locks: &Rc<Locks>,
+        clients: &Rc<ClusterClients>,
     ) -> Rc<Splits> {
         Rc::new(Splits {
             node: node.clone(),
             gossip: gossip.clone(),
             fence: fence.clone(),
             locks: locks.clone(),
+            clients: clients.clone(),
             split_lock: TaskLock::default(),
             split_undecided_since: Cell::new(None),
             redis_replica_count: Cell::new(0),
@@ -127,6 +131,9 @@ impl Splits {
         // The digest comparison has committed entries in this term, so this node's catalog is now up to date.
         check_sole_slot_owner(&self.node).await?;
         check_catalog_allows_split(&self.node.catalog(), Some(split_slot))?;
+        if !self.node.catalog().is_partitioned() && !self.node.is_bootstrapping() {
+            self.clients.stop_pipelining().await;
+        }
         let drain = self
             .locks
             .drain_locks(
