@@ -105,10 +105,12 @@ impl Login {
     }
 
     /// Whether the client logged in under outdated ACL rules: `user` was changed before the login, but this node
-    /// applied that change only afterwards.
+    /// applied that change only afterwards. A client that has yet to log in has gained nothing by them.
     pub fn logged_in_under_stale_rules(&self, user: &User) -> bool {
         let before = self.user.as_ref().map(|user| user.changed_ms());
-        before != Some(user.changed_ms()) && user.changed_ms() < self.login_ms
+        self.is_authenticated
+            && before != Some(user.changed_ms())
+            && user.changed_ms() < self.login_ms
     }
 
     /// Replaces the user's rules with a newer version.
@@ -170,6 +172,8 @@ mod tests {
         let older =
             [1, 2, 5, 6].map(|changed_ms| login.logged_in_under_stale_rules(&alice(changed_ms)));
         assert_eq!(older, [false, true, false, false]);
+        login.start_as_default_user(&locked, 5);
+        assert!(!login.logged_in_under_stale_rules(&User::clone(&locked).changed_at(2)));
         let mut internal = Login::internal();
         internal.reset();
         assert!(internal.is_unrestricted() && internal.name().is_none());
