@@ -245,14 +245,14 @@ fn each_committed_script_message_arrives_once_and_log_replay_publishes_none() {
     for number in 1..=last {
         assert_eq!(next_payload(&mut news), number.to_string());
     }
-    // The killed node cannot report its subscribers and may have some, so the subscriber count is 1.
+    // The killed node is left out of the count.
     let unsubscribed = [
         "EVAL",
         "return redis.call('publish', KEYS[1], 'm')",
         "1",
         "nobody",
     ];
-    assert_eq!(connection.call(&unsubscribed).unwrap(), integer(1));
+    assert_eq!(connection.call(&unsubscribed).unwrap(), integer(0));
 
     cluster.start(leader, &[]);
     let mut late = cluster.poll_until_some("a subscription", |cluster| {
@@ -273,9 +273,7 @@ fn each_committed_script_message_arrives_once_and_log_replay_publishes_none() {
         assert_eq!(next_payload(subscriber), (last + 1).to_string());
         expect_no_more_messages(subscriber);
     }
-    eventually("the subscriber count to be exact again", || {
-        connection.call(&unsubscribed).unwrap() == integer(0)
-    });
+    assert_eq!(connection.call(&unsubscribed).unwrap(), integer(0));
     cluster.expect_equal_digests();
 }
 
