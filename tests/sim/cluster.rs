@@ -643,6 +643,9 @@ impl Drop for ClientSession {
     }
 }
 
+/// The error of a request whose node was killed or stopped before it replied.
+pub const NODE_ENDED: &str = "the connection was closed by the end of its node";
+
 impl ClientSession {
     /// Whether the process that accepted this connection still runs.
     pub fn is_alive(&self) -> bool {
@@ -710,7 +713,10 @@ impl ClientSession {
         reply: oneshot::Receiver<Reply>,
         timeout: Duration,
     ) -> Result<Reply, String> {
-        let closed = || "the connection was closed".to_string();
+        let closed = || match self.is_alive() {
+            true => "the connection was closed".to_string(),
+            false => NODE_ENDED.to_string(),
+        };
         // The timeout restarts if the server's process was suspended in the meantime.
         let timer = std::pin::pin!(async {
             let mut pauses = None;

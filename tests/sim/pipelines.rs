@@ -96,7 +96,9 @@ impl Worker {
         for (((key, value), request), reply) in commands.into_iter().zip(&requests).zip(replies) {
             let reply = session.receive(reply, REPLY_TIMEOUT).await;
             self.expect_reply(session, request, &reply);
-            let length = match classify_reply(&self.cluster, reply, request) {
+            let reply = classify_reply(&self.cluster, reply, request);
+            self.history.count_outcome(&reply);
+            let length = match reply {
                 Ok(Reply::Int(length)) => Ok(length as usize),
                 Ok(other) => panic!("{request}: {other:?}"),
                 Err(error) => {
@@ -104,8 +106,6 @@ impl Worker {
                     Err(error.kind)
                 }
             };
-            self.history
-                .count_outcome(length.err().unwrap_or(EventKind::Ok));
             self.history.pipelined_ops.borrow_mut().push(PipelinedOp {
                 key,
                 value,

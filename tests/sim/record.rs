@@ -6,8 +6,10 @@ use std::rc::Rc;
 
 use quorate::rt::sim::{self, Process};
 
+use crate::cluster::NODE_ENDED;
 use crate::history::{Event, EventKind};
 use crate::pipelines::PipelinedOp;
+use crate::workload::RequestError;
 
 /// The number of keys of each kind (register, list, string, queue) that are in use at a time. After
 /// `OPS_PER_GENERATION` requests, a fresh set (generation) of keys replaces them, which keeps each key's history short
@@ -75,6 +77,8 @@ pub struct RequestCounts {
     pub acknowledged: u64,
     pub refused: u64,
     pub uncertain: u64,
+    /// Those of the uncertain ones whose own node has ended, so that no server could have answered them.
+    pub lost: u64,
     /// Reads that found their key evicted.
     pub evicted: u64,
 }
@@ -86,10 +90,19 @@ impl RequestCounts {
         self.acknowledged > 0 && self.acknowledged * 100 >= total * percent
     }
 
+    pub fn without_lost(self) -> RequestCounts {
+        RequestCounts {
+            uncertain: self.uncertain - self.lost,
+            lost: 0,
+            ..self
+        }
+    }
+
     pub fn add(&mut self, other: RequestCounts) {
         self.acknowledged += other.acknowledged;
         self.refused += other.refused;
         self.uncertain += other.uncertain;
+        self.lost += other.lost;
         self.evicted += other.evicted;
     }
 }
@@ -153,9 +166,10 @@ impl History {
         self.request_counts.set(counts);
     }
 
-    pub fn count_outcome(&self, kind: EventKind) {
-        let mut counts = self.request_counts.get();
-        match kind {
+    pub fn count_outcome<T>(&self, result: &Result<T, RequestError>) {
+        let (mut counts, error) = (self.request_counts.get(), result.as_ref().err());
+        counts.lost += u64::from(error.is_some_and(|error| error.reason == NODE_ENDED));
+        match error.map_or(EventKind::Ok, |error| error.kind) {
             EventKind::Ok => counts.acknowledged += 1,
             EventKind::Fail => counts.refused += 1,
             EventKind::Info | EventKind::Invoke => counts.uncertain += 1,

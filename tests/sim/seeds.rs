@@ -24,11 +24,20 @@ const WITNESS_SEED_COUNT: u64 = 40;
 /// The number of seeds with a single node.
 const SINGLE_NODE_SEED_COUNT: u64 = 100;
 
-/// The minimum percentage of acknowledged requests over all seeds together. The default seeds reach 98.9 %.
+/// The minimum percentage of acknowledged requests over all seeds together. The default seeds reach about 98 %.
 const OVERALL_ACKNOWLEDGED_PERCENT_MIN: u64 = 95;
 
+/// The same without the requests that are lost with their node. The default seeds reach 99.8 %.
+const OVERALL_SURVIVING_PERCENT_MIN: u64 = 99;
+
+/// The minimum percentage of all requests over the seeds with a single node.
+const SINGLE_NODE_ACKNOWLEDGED_PERCENT_MIN: u64 = 75;
+
 /// The minimum percentage and number of acknowledged requests for each seed. The number matters because clients of an
-/// unavailable cluster mostly wait rather than fail. The lowest values in 545 seeds were 90 % and 169 requests.
+/// unavailable cluster mostly wait rather than fail.
+///
+/// This percentage leaves out the requests that are lost with their node. How many those are depends on how often the
+/// seed kills nodes, and can reach a third.
 const PER_SEED_ACKNOWLEDGED_PERCENT_MIN: u64 = 75;
 pub const PER_SEED_ACKNOWLEDGED_REQUESTS_MIN: u64 = 50;
 
@@ -84,7 +93,8 @@ fn run_seeds_and_check_availability(
     let (passed, requests) = run_seeds_in_parallel(seeds, steps_max, plan, check_availability);
     let is_significant =
         passed >= LEASE_SEED_COUNT && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
-    let is_available = requests.has_acknowledged_percent(OVERALL_ACKNOWLEDGED_PERCENT_MIN);
+    let is_available = requests.has_acknowledged_percent(OVERALL_ACKNOWLEDGED_PERCENT_MIN)
+        && (requests.without_lost()).has_acknowledged_percent(OVERALL_SURVIVING_PERCENT_MIN);
     assert!(
         is_available || !is_significant,
         "too few acknowledged: {requests:?}"
@@ -143,7 +153,7 @@ pub fn run_seeds_in_parallel(
 
 /// Faults may delay requests, but most must still succeed.
 fn check_availability(outcome: RunStats) -> Result<RunStats, String> {
-    let requests = outcome.requests;
+    let requests = outcome.requests.without_lost();
     let is_available = requests.has_acknowledged_percent(PER_SEED_ACKNOWLEDGED_PERCENT_MIN)
         && requests.acknowledged >= PER_SEED_ACKNOWLEDGED_REQUESTS_MIN;
     match is_available {
@@ -222,7 +232,7 @@ fn seeds_pass_on_a_single_node() {
     let seeds = 0..seed_count(SINGLE_NODE_SEED_COUNT);
     let (_, requests) = run_seeds_in_parallel(seeds, u64::MAX, single, Ok);
     assert!(
-        requests.has_acknowledged_percent(PER_SEED_ACKNOWLEDGED_PERCENT_MIN),
+        requests.has_acknowledged_percent(SINGLE_NODE_ACKNOWLEDGED_PERCENT_MIN),
         "{requests:?}"
     );
 }

@@ -251,7 +251,7 @@ impl Worker {
         }
         let sent = History::now_ns();
         let reply = self.request(session, &[request]).await;
-        self.history.count_outcome(outcome_kind(&reply));
+        self.history.count_outcome(&reply);
         if reply.is_ok() && setup.checks_acks_against_disks {
             durability::check_acknowledged_write(&self.cluster, &key, &marker, level, sent);
         }
@@ -284,7 +284,7 @@ impl Worker {
     ) -> Result<(), RequestError> {
         let started_ns = History::now_ns();
         let reply = self.request(session, &[request.to_string()]).await;
-        self.history.count_outcome(outcome_kind(&reply));
+        self.history.count_outcome(&reply);
         let (op, ended_ns, result) = match (reply, op) {
             (Err(failure), _) if failure.kind == EventKind::Fail => return Err(failure),
             (Err(failure), op) => (op, u64::MAX, Err(failure)),
@@ -409,7 +409,7 @@ impl Worker {
         let interruptions_before = sim::interrupted_wait_count();
         let process = session.machine.process().filter(|_| session.is_alive());
         let reply = self.request(session, &[request.to_string()]).await;
-        self.history.count_outcome(outcome_kind(&reply));
+        self.history.count_outcome(&reply);
         let is_unknown = outcome_kind(&reply) == EventKind::Info;
         let attempts = sim::interrupted_wait_count() - interruptions_before + u64::from(is_unknown);
         for key in keys.iter().filter(|_| attempts > 0 && is_blocking(request)) {
@@ -471,7 +471,7 @@ impl Worker {
             return Ok(());
         }
         let reply = self.check_reply(session, &request, reply);
-        self.history.count_outcome(outcome_kind(&reply));
+        self.history.count_outcome(&reply);
         let reply = reply?;
         let Reply::Array(streams) = &reply else {
             return Ok(());
@@ -529,14 +529,14 @@ impl Worker {
                 })
                 .collect();
             let reply = self.request(session, &requests).await;
-            self.history.count_outcome(outcome_kind(&reply));
+            self.history.count_outcome(&reply);
             reply?;
             self.history.evictable_batch_ids.borrow_mut().push(number);
             return Ok(());
         };
         let request = format!("GET {}", self.evictable_key_name(number, sim::below(20)));
         let reply = self.request(session, &[request.clone()]).await;
-        self.history.count_outcome(outcome_kind(&reply));
+        self.history.count_outcome(&reply);
         match reply? {
             Reply::Nil if self.cluster.setup.is_memory_full => self.history.record_eviction(),
             // The key may have been lost in a power failure.
@@ -625,7 +625,7 @@ impl Worker {
         });
         let kind = outcome_kind(&done);
         record(kind, done.as_deref().unwrap_or(ops));
-        self.history.count_outcome(kind);
+        self.history.count_outcome(&done);
         done.map(drop)
     }
 
