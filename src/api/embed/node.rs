@@ -187,6 +187,11 @@ impl Node {
         self.0.node_state.is_stopping()
     }
 
+    /// Resolves when a stopping node gives up on the clients that have not read their replies.
+    pub(in crate::api) fn drain_timeout(&self) -> impl Future + Unpin + use<> {
+        self.0.node_state.drain_timeout()
+    }
+
     /// Why the node has failed, if it has.
     pub(super) fn fatal_error(&self) -> Option<Error> {
         self.0.lifecycle.exit_result().and_then(Result::err)

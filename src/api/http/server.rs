@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
-use futures::future::{AbortHandle, Abortable};
+use futures::future::{AbortHandle, Abortable, select};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -117,6 +117,7 @@ impl Server {
                 last_file_check: Cell::new(Instant::now()),
             })
         });
+        let drain_timeout = node.drain_timeout();
         let state = Rc::new(HttpState::new(node, self.host_names));
         let connections = ConnectionTable::new(descriptor_budget().http_connections());
         for listener in self.listeners {
@@ -139,8 +140,8 @@ impl Server {
                 state.console_sessions.borrow_mut().expire(Instant::now());
             }
         });
-        // Wait for the node to stop. Returning from this function then cancels the spawned tasks.
-        let _ = ended.await;
+        // Returning cancels the spawned tasks. After the timeout, the cores wait for that, to return the unsent pops.
+        select(ended, drain_timeout).await;
     }
 }
 

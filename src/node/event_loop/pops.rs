@@ -18,11 +18,7 @@ const CORE_BLOCKED_GAP_MS: u64 = 1000;
 impl Engine {
     /// Settles a pop that a front end has taken over.
     pub fn settle_pop(&mut self, pop: AnsweredPop, has_arrived: bool) {
-        let verdict = match has_arrived {
-            true => Verdict::Confirm,
-            false => Verdict::Return,
-        };
-        self.outbox.pops.settlements.settle(pop, verdict);
+        self.outbox.pops.settle_taken_over(pop, has_arrived);
     }
 
     /// Undoes the pops whose replies reached no client. Returns whether there were any.

@@ -225,6 +225,9 @@ impl Frontend for Frontends {
     fn abandon(&mut self) {
         self.connections.abandon();
         self.calls.abandon();
+        if let Some(publisher) = &self.state_publisher {
+            publisher.state.mark_drain_timed_out();
+        }
     }
 
     fn is_closed(&self) -> bool {

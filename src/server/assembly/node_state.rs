@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
+use futures::channel::oneshot;
+
 use crate::base::config::Config;
 use crate::base::slot::SlotRange;
 use crate::base::sync::Mutex;
@@ -36,6 +38,8 @@ pub(crate) struct NodeState {
     users: Mutex<Arc<Users>>,
     /// Woken when the next view is published.
     watchers: Mutex<Vec<Waker>>,
+    /// Dropped when a stopping node no longer waits for its clients.
+    drain_senders: Mutex<Vec<oneshot::Sender<!>>>,
 }
 
 impl NodeState {
@@ -72,6 +76,7 @@ impl NodeState {
             }),
             users: Mutex::default(),
             watchers: Mutex::default(),
+            drain_senders: Mutex::default(),
         }
     }
 
@@ -145,6 +150,19 @@ impl NodeState {
 
     pub fn mark_stopping(&self) {
         self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Is cancelled when a stopping node gives up on the clients that have not read their replies.
+    pub fn drain_timeout(&self) -> oneshot::Receiver<!> {
+        let (sender, receiver) = oneshot::channel();
+        self.drain_senders.lock().push(sender);
+        receiver
+    }
+
+    pub fn mark_drain_timed_out(&self) {
+        // A waker can run arbitrary code, so drop them without the lock.
+        let senders = std::mem::take(&mut *self.drain_senders.lock());
+        drop(senders);
     }
 
     /// Whether the node has been asked to stop. It may still be serving while it hands off its clients.

@@ -656,9 +656,8 @@ impl Frontend for CallSlots {
     }
 
     fn is_closed(&self) -> bool {
-        let is_drained =
-            || self.open_ticket_count == 0 && self.slots.iter().all(CallSlot::is_drained);
-        self.is_closing && (self.is_shutdown_forced || is_drained())
+        let is_drained = || self.slots.iter().all(CallSlot::is_drained);
+        self.is_closing && self.open_ticket_count == 0 && (self.is_shutdown_forced || is_drained())
     }
 }
 

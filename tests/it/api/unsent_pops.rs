@@ -7,6 +7,7 @@ use std::task::{Context, Waker};
 use quorate::{Node, Reply};
 use serde_json::json;
 
+use super::embedded::register_custom_commands;
 use super::http::start_http_server;
 use crate::kit::{eventually, integer};
 
@@ -17,6 +18,7 @@ fn start(future: &mut (impl Future + Unpin)) {
 
 #[test]
 fn the_elements_of_a_dropped_call_go_back_and_no_others() {
+    register_custom_commands();
     let folder = tempfile::tempdir().unwrap();
     let launch = || Node::builder().dir(folder.path()).cores(3).start().unwrap();
     let node = launch();
@@ -110,4 +112,22 @@ fn the_elements_of_an_unfinished_http_response_go_back_and_no_others() {
     await_length(0);
     drop(request);
     await_length(1);
+}
+
+#[test]
+fn a_stopping_node_returns_the_elements_of_an_unfinished_http_response() {
+    let (mut server, http) = start_http_server(&[]);
+    let (mut client, job) = (server.client(), "x".repeat(100_000));
+    for _ in 0..200 {
+        client.call(&["RPUSH", "q", &job]);
+    }
+    let json_client = http.with_header("Content-Type", "application/json");
+    let mut response = json_client.send("POST /v1/command", br#"["LPOP","q",200]"#);
+    response.read_exact(&mut [0; 1000]).unwrap();
+    server.stop(libc::SIGTERM);
+    server.launch();
+    let mut client = server.client();
+    eventually("the jobs to go back", || {
+        client.run("LLEN q") == integer(200)
+    });
 }

@@ -193,6 +193,14 @@ impl PopTracker {
             && in_flight.all(|request| request.pop_id.is_none())
     }
 
+    /// Settles a pop that a front end has taken over.
+    pub fn settle_taken_over(&mut self, pop: AnsweredPop, has_arrived: bool) {
+        match has_arrived {
+            true => self.settlements.settle(pop, Verdict::Confirm),
+            false => return_unsent(pop, &mut self.settlements, &self.journal),
+        }
+    }
+
     /// Whether a pop's reply is neither sent nor given up.
     pub fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
@@ -362,17 +370,23 @@ impl PopTracker {
                 }
             }
             if is_closed {
-                for RepliedPop { pop, .. } in unsent.drain(..) {
-                    // It has left the journal if it was part of a send.
-                    journal.remove(pop.id);
-                    journal.record(pop.id, &[pop.slot]);
-                    settlements.settle(pop, Verdict::Return);
+                for lost in unsent.drain(..) {
+                    return_unsent(lost.pop, settlements, journal);
                 }
-                journal.flush();
             }
             !unsent.is_empty()
         });
     }
+}
+
+/// Also lists the pop in the journal again, which it may have left for a send: the process may end before its
+/// return is logged.
+#[cold]
+fn return_unsent(pop: AnsweredPop, settlements: &mut Settlements, journal: &PopJournal) {
+    journal.remove(pop.id);
+    journal.record(pop.id, &[pop.slot]);
+    journal.flush();
+    settlements.settle(pop, Verdict::Return);
 }
 
 /// What a reply says about a pop.
