@@ -300,9 +300,10 @@ impl PubSub {
         self.send_to_peers_or_drop(fanout, (spec.id == SPUBLISH_ID, args.get(1)), add);
     }
 
-    /// Publishes a message that only this node generates to the subscribers of all other nodes.
-    pub(super) fn publish_to_peers(&mut self, channel: &[u8], message: &[u8]) {
+    /// Publishes a `keymiss` event to the subscribers of all other nodes.
+    pub(super) fn publish_miss_to_peers(&mut self, channel: &[u8], message: &[u8]) {
         self.send_to_peers_or_drop(Fanout::Cluster, (false, channel), |published| {
+            published.miss_count += 1;
             published.add_internal(channel, message);
         });
     }

@@ -244,7 +244,7 @@ impl PubSub {
 
     fn relay_miss(&mut self, db: u8, key: &[u8]) {
         for (channel, message) in messages_of(self.notifications.classes, b"keymiss", (db, key)) {
-            self.publish_to_peers(&channel, message);
+            self.publish_miss_to_peers(&channel, message);
         }
     }
 

@@ -92,6 +92,8 @@ pub struct PeerMessageQueue {
     /// Scripts or transactions publish through this queue. They are acknowledged without waiting for it, even before
     /// their messages have reached it.
     serves_scripts: bool,
+    /// The queue has had a `keymiss` event since a tick last found it empty. Its read has not waited for it either.
+    has_misses: bool,
     queue: VecDeque<QueuedBatch>,
     queued_bytes: usize,
     /// How many batches have left the queue.
@@ -170,6 +172,7 @@ impl PeerMessageQueue {
         PeerMessageQueue {
             is_non_replica,
             serves_scripts: false,
+            has_misses: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             popped_count: 0,
@@ -209,7 +212,10 @@ impl PeerMessageQueue {
     pub fn owes_messages(&self) -> bool {
         // Publishers stop waiting for all queued batches at once, so the oldest stands for the others.
         let is_released = |queued: &QueuedBatch| !queued.awaits_receiver_counts;
-        self.serves_scripts || self.has_gap() || self.queue.front().is_some_and(is_released)
+        self.serves_scripts
+            || self.has_misses
+            || self.has_gap()
+            || self.queue.front().is_some_and(is_released)
     }
 
     /// Called before a script or transaction that may publish is logged.
@@ -220,6 +226,7 @@ impl PeerMessageQueue {
     /// Called once the queue has been given the last message of this process.
     pub fn on_last_message(&mut self) {
         self.serves_scripts &= !self.queue.is_empty();
+        self.has_misses &= !self.queue.is_empty();
     }
 
     /// The numbers of the batches in the queue.
@@ -243,7 +250,9 @@ impl PeerMessageQueue {
         if messages.is_for_non_replicas && !self.is_non_replica {
             return;
         }
-        self.serves_scripts |= messages.sequences.contains(&0);
+        let uncounted = messages.sequences.iter().filter(|sequence| **sequence == 0);
+        self.serves_scripts |= uncounted.count() > messages.miss_count;
+        self.has_misses |= messages.miss_count > 0;
         if let Some(dropped) = &messages.dropped_channels {
             self.add_gap(Gap::clone(dropped));
         }
@@ -408,6 +417,7 @@ impl PeerMessageQueue {
 
     /// Degrades the node's health if the RPC in flight is overdue.
     pub fn tick(&mut self, outcomes: &mut PublishOutcomes) {
+        self.has_misses &= !self.queue.is_empty();
         let Some((_, since, bytes)) = &self.rpc_in_flight else {
             return;
         };

@@ -22,6 +22,8 @@ pub struct PublishBatch {
     /// The messages come from a script replicated through the Raft log, which each replica runs itself. So only
     /// witnesses and the nodes of other Raft groups need this batch.
     pub is_for_non_replicas: bool,
+    /// How many of the messages are `keymiss` events.
+    pub miss_count: usize,
     /// The channels of messages that were dropped because too many bytes were in flight to other nodes. They were
     /// published after the messages in `commands`.
     pub dropped_channels: Option<Box<Gap>>,

@@ -254,6 +254,22 @@ fn a_node_that_exits_with_messages_for_a_slow_one_disconnects_its_subscribers() 
     }
 }
 
+#[test]
+fn killing_a_node_whose_misses_are_delivered_disconnects_nobody() {
+    let mut cluster = Cluster::start_three_nodes(&["--notify-keyspace-events", "Em"]);
+    let (leader, origin) = (cluster.leader(), cluster.follower());
+    let mut misses = subscribe(cluster.connect(leader), "SUBSCRIBE __keyevent@0__:keymiss");
+    cluster.connect(origin).run("GET absent");
+    assert_eq!(misses.reply().unwrap().elements()[2].text(), "absent");
+    // The origin takes a tick to notice that its queue is empty.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    cluster.kill(origin);
+    std::thread::sleep(std::time::Duration::from_millis(
+        quorate::base::limits::CALLER_LOST_MS + 1000,
+    ));
+    assert_eq!(format_reply(&misses.run("PING")), "[pong ]");
+}
+
 /// While it was cut off, the node may have accepted messages for the clients that have subscribed again.
 #[test]
 fn the_restart_of_a_node_that_was_cut_off_disconnects_subscribers_again() {
