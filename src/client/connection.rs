@@ -35,7 +35,7 @@ use super::blocking::{BlockingState, WaitHandle};
 use super::direct_reads::DirectReads;
 use super::forwarding::ForwardingState;
 use super::read_window::ReadWindow;
-use super::reply_marks::{AnsweredPop, OutputProgress, ReplyMarks};
+use super::reply_marks::{AnsweredPop, OutputProgress, ReplyMarks, Takeover};
 use super::request::{Flow, is_seq_before};
 use super::script_attempt::ScriptAttempt;
 use super::source_link::SourceLinkStatus;
@@ -85,10 +85,10 @@ pub trait Clients {
         self.client(id).map_or(OutputProgress::Dropped, open)
     }
 
-    /// Offers the front end a pop whose reply `seq` leaves with the coming flush. Returns whether it will settle that pop
-    /// itself, once it knows whether the reply has arrived.
-    fn take_over_pop(&mut self, _id: u64, _seq: u32, _pop: AnsweredPop) -> bool {
-        false
+    /// Offers the front end a pop whose reply `seq` leaves with the coming flush. If it takes the pop, it settles
+    /// that itself, once it knows whether the reply has arrived.
+    fn take_over_pop(&mut self, _id: u64, _seq: u32, _pop: AnsweredPop) -> Option<Takeover> {
+        None
     }
 
     /// Sets the ACL user as which new connections are initially authenticated. `None` until the node has loaded its

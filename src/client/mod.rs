@@ -28,7 +28,7 @@ pub use blocking::{PushesInFlight, WaitHandle};
 pub use busy_clients::BusyClients;
 pub use connection::{Client, Clients, PendingSubscriberCounts};
 pub use filter::ClientFilter;
-pub use reply_marks::{AnsweredPop, OutputProgress, ReplyMarks};
+pub use reply_marks::{AnsweredPop, OutputProgress, ReplyMarks, Takeover};
 pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, fail_now,
     is_seq_before, reply_now,

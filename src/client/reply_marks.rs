@@ -30,6 +30,15 @@ pub struct AnsweredPop {
     pub reply_bytes: usize,
 }
 
+/// Where the reply to a pop is once a front end has taken it over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Takeover {
+    /// The application may read it at any time.
+    HandedOut,
+    /// The front end says so before it sends its end. Until then, a crash returns the elements.
+    Unsent,
+}
+
 #[derive(Default)]
 pub struct ReplyMarks {
     /// The client's replies go to a socket. Only then are they marked.

@@ -143,6 +143,14 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, !>>> {
+        let is_last = matches!(&self.content, Content::Buffered(bytes) if bytes.len() <= HTTP_BODY_CHUNK_BYTES);
+        if is_last {
+            // All are polled, so that the core clears them together.
+            let clearances = self.pops.iter_mut().map(|pop| pop.poll_clearance(context));
+            if clearances.filter(Poll::is_pending).count() > 0 {
+                return Poll::Pending;
+            }
+        }
         let next = match &mut self.content {
             // Hand the body to hyper in chunks. It then keeps this value, and with it the memory reservation, while a
             // client does not read.
@@ -152,7 +160,7 @@ impl Body for ResponseBody {
             }
             Content::Streamed(next) => next(context),
         };
-        let pops = match self.is_end_stream() {
+        let pops = match is_last {
             true => std::mem::take(&mut self.pops),
             false => Vec::new(),
         };

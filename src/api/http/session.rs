@@ -39,7 +39,8 @@ pub struct ResponsePops(RefCell<Vec<PopTicket>>);
 
 impl ResponsePops {
     /// Awaits a call whose reply becomes part of the response.
-    pub async fn await_reply(&self, mut call: Call) -> Result<Reply, Error> {
+    pub async fn await_reply(&self, call: Call) -> Result<Reply, Error> {
+        let mut call = call.for_remote_client();
         let (reply, ticket) = poll_fn(|context| call.poll_with_ticket(context)).await?;
         self.0.borrow_mut().extend(ticket);
         Ok(reply)

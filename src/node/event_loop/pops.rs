@@ -16,6 +16,11 @@ use crate::node::order::submission::internal_caller;
 const CORE_BLOCKED_GAP_MS: u64 = 1000;
 
 impl Engine {
+    /// Call it before a front end sends the end of a reply whose pop it has taken over unsent.
+    pub fn before_sending_pop(&self, pop: AnsweredPop) {
+        self.outbox.pops.before_sending(pop);
+    }
+
     /// Settles a pop that a front end has taken over.
     pub fn settle_pop(&mut self, pop: AnsweredPop, has_arrived: bool) {
         self.outbox.pops.settle_taken_over(pop, has_arrived);

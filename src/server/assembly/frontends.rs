@@ -12,7 +12,7 @@ use crate::base::metrics::{BackupInfo, Counters};
 use crate::client::Flow;
 use crate::client::{
     AnsweredPop, CALL_ID_BIT, Client, ClientView, Clients, OutputProgress, SourceLinkStatus,
-    WaitHandle,
+    Takeover, WaitHandle,
 };
 use crate::data::acl::{User, Users};
 use crate::net::resp::Args;
@@ -125,8 +125,11 @@ impl Clients for Frontends {
     }
 
     #[inline]
-    fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> bool {
-        id & CALL_ID_BIT != 0 && self.calls.take_over_pop(id, seq, pop)
+    fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> Option<Takeover> {
+        match id & CALL_ID_BIT {
+            0 => None,
+            _ => self.calls.take_over_pop(id, seq, pop),
+        }
     }
 
     #[inline]

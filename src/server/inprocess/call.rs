@@ -119,6 +119,14 @@ impl Call {
         self
     }
 
+    /// The reply will be sent on. A crash returns the elements of its pop until [`PopTicket::poll_clearance`] is ready.
+    pub(crate) fn for_remote_client(mut self) -> Call {
+        if let CallStage::New(_, request) = &mut self.stage {
+            request.is_for_remote_client = true;
+        }
+        self
+    }
+
     /// Sends the call and blocks until the reply arrives. Do not call it from async code.
     ///
     /// # Errors

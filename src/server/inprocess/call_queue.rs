@@ -11,6 +11,7 @@ use crate::rt::Doorbell;
 
 use super::call::{DequeuedCall, PendingCall};
 use super::error::Error;
+use super::pop_tickets::TicketEvent;
 
 /// Abandoned calls (whose futures were dropped) are purged from a FIFO only once it holds at least this many of them.
 const PURGE_ABANDONED_MIN: usize = 64;
@@ -19,8 +20,7 @@ const PURGE_ABANDONED_MIN: usize = 64;
 #[derive(Default)]
 pub(crate) struct CallQueue {
     queues: Mutex<Queues>,
-    /// The pops whose tickets have ended, and whether each was accepted.
-    settled_pops: Mutex<Vec<(AnsweredPop, bool)>>,
+    ticket_events: Mutex<Vec<(AnsweredPop, TicketEvent)>>,
     /// Set when work is enqueued, and cleared when the core drains the queue.
     has_work: AtomicBool,
     doorbell: OnceLock<Doorbell>,
@@ -146,8 +146,9 @@ impl CallQueue {
     }
 
     /// A confirmation is not urgent, so it does not wake the core.
-    pub fn settle_pop(&self, pop: AnsweredPop, is_accepted: bool) {
-        self.settled_pops.lock().push((pop, is_accepted));
+    pub fn report_pop(&self, pop: AnsweredPop, event: TicketEvent) {
+        let is_accepted = matches!(event, TicketEvent::Accepted);
+        self.ticket_events.lock().push((pop, event));
         match is_accepted {
             true => self.has_work.store(true, Ordering::Release),
             false => self.wake_core(),
@@ -155,8 +156,8 @@ impl CallQueue {
     }
 
     /// Call it after [`CallQueue::drain_into`].
-    pub fn take_settled_pops(&self) -> Vec<(AnsweredPop, bool)> {
-        std::mem::take(&mut self.settled_pops.lock())
+    pub fn take_ticket_events(&self) -> Vec<(AnsweredPop, TicketEvent)> {
+        std::mem::take(&mut self.ticket_events.lock())
     }
 
     /// Whether work was enqueued since the last [`CallQueue::drain_into`].

@@ -13,7 +13,8 @@ use crate::base::limits::{
     INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX, SESSION_CALLS_DEQUEUED_MAX,
 };
 use crate::client::{
-    AnsweredPop, Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, WaitHandle, is_seq_before,
+    AnsweredPop, Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, Takeover, WaitHandle,
+    is_seq_before,
 };
 use crate::command::session::{Login, Session};
 use crate::net::resp::{self, Protocol, decode_unavailable, remove_tags};
@@ -24,7 +25,7 @@ use crate::server::socket::SharedClients;
 use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
-use super::pop_tickets::PopTicket;
+use super::pop_tickets::{PopTicket, TicketEvent};
 use super::session_state::SessionState;
 
 /// One core's table of call slots.
@@ -88,6 +89,7 @@ struct CallInFlight {
     pending: Arc<PendingCall>,
     /// The sequence numbers of the reply slots that it has reserved.
     seqs: Range<u32>,
+    is_for_remote_client: bool,
     ticket: Option<PopTicket>,
 }
 
@@ -302,6 +304,7 @@ impl CallSlots {
         slot.in_flight.push_back(CallInFlight {
             pending: dequeued.call,
             seqs: first_seq..slot.client.next_reply_seq(),
+            is_for_remote_client: dequeued.request.is_for_remote_client,
             ticket: None,
         });
         slot.waited_ticks = 0;
@@ -565,7 +568,7 @@ impl Clients for CallSlots {
         std::mem::take(&mut self.cancelled_waits)
     }
 
-    fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> bool {
+    fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> Option<Takeover> {
         let queue = self.queue.clone();
         let call = self.get(id).and_then(|slot| {
             let index = slot
@@ -573,12 +576,14 @@ impl Clients for CallSlots {
                 .partition_point(|call| !is_seq_before(seq, call.seqs.end));
             slot.in_flight.get_mut(index)
         });
-        let Some(call) = call.filter(|call| !is_seq_before(seq, call.seqs.start)) else {
-            return false;
-        };
+        let call = call.filter(|call| !is_seq_before(seq, call.seqs.start))?;
         call.ticket = Some(PopTicket::new(pop, queue));
+        let takeover = match call.is_for_remote_client {
+            true => Takeover::Unsent,
+            false => Takeover::HandedOut,
+        };
         self.open_ticket_count += 1;
-        true
+        Some(takeover)
     }
 
     fn configure(&mut self, _config: &Config, _names: &[Name]) {}
@@ -605,9 +610,14 @@ impl Frontend for CallSlots {
             self.has_backlog = queue.drain_into(self);
         }
         if self.open_ticket_count > 0 {
-            for (pop, is_accepted) in self.queue.take_settled_pops() {
-                self.open_ticket_count -= 1;
-                engine.settle_pop(pop, is_accepted);
+            for (pop, event) in self.queue.take_ticket_events() {
+                if let TicketEvent::Sending(clearance) = event {
+                    engine.before_sending_pop(pop);
+                    drop(clearance);
+                } else {
+                    self.open_ticket_count -= 1;
+                    engine.settle_pop(pop, matches!(event, TicketEvent::Accepted));
+                }
             }
         }
         self.has_resumable_session = false;

@@ -61,6 +61,8 @@ pub(crate) struct Request {
     pub bypasses_acl: bool,
     /// The request is no command, and asks for its session's [`SessionState`](super::SessionState).
     pub is_state_query: bool,
+    /// See [`Call::for_remote_client`](super::Call::for_remote_client).
+    pub is_for_remote_client: bool,
 }
 
 impl Request {
@@ -121,6 +123,7 @@ impl Request {
             remote_address: None,
             bypasses_acl: false,
             is_state_query: false,
+            is_for_remote_client: false,
         }
     }
 

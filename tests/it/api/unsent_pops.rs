@@ -115,19 +115,24 @@ fn the_elements_of_an_unfinished_http_response_go_back_and_no_others() {
 }
 
 #[test]
-fn a_stopping_node_returns_the_elements_of_an_unfinished_http_response() {
+fn the_end_of_a_node_returns_the_elements_of_an_unfinished_http_response_and_no_others() {
     let (mut server, http) = start_http_server(&[]);
     let (mut client, job) = (server.client(), "x".repeat(100_000));
-    for _ in 0..200 {
+    for _ in 0..202 {
         client.call(&["RPUSH", "q", &job]);
     }
     let json_client = http.with_header("Content-Type", "application/json");
-    let mut response = json_client.send("POST /v1/command", br#"["LPOP","q",200]"#);
-    response.read_exact(&mut [0; 1000]).unwrap();
-    server.stop(libc::SIGTERM);
-    server.launch();
-    let mut client = server.client();
-    eventually("the jobs to go back", || {
-        client.run("LLEN q") == integer(200)
-    });
+    for (is_killed, length) in [(false, 201), (true, 200)] {
+        let mut response = json_client.send("POST /v1/command", br#"["LPOP","q",200]"#);
+        response.read_exact(&mut [0; 1000]).unwrap();
+        assert_eq!(http.post_command("", r#"["LPOP","q"]"#).status, 200);
+        match is_killed {
+            true => server.kill(),
+            false => server.stop(libc::SIGTERM),
+        }
+        server.launch();
+        let mut client = server.client();
+        eventually("the jobs to go back", || client.run("LLEN q").int() > 100);
+        assert_eq!(client.run("LLEN q"), integer(length));
+    }
 }

@@ -8,7 +8,8 @@
 //!   unknown outcome.
 //! - A pop is confirmed once its client may have the whole reply (`client/reply_marks.rs`). Until a send has the end of
 //!   that reply, or the log has the pop's return, its id is in the journal (`storage/pop_journal.rs`).
-//! - An in-process call's pop leaves the journal with its reply, and is settled by the call's front end.
+//! - An in-process call's pop leaves the journal with its reply, or over HTTP before the end of the response. The call's
+//!   front end settles it.
 //! - The limits on each connection's outstanding replies and output bound the state.
 
 mod settlements;
@@ -24,7 +25,8 @@ use crate::base::limits::HALF_CLOSED_POP_MS_MAX;
 use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, Feature};
 use crate::client::{
-    AnsweredPop, CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputProgress, is_seq_before,
+    AnsweredPop, CALL_ID_BIT, Client, Clients, INTERNAL_CLIENT, OutputProgress, Takeover,
+    is_seq_before,
 };
 use crate::command::mutation::{self, Trailer};
 use crate::command::pops::{first_string, replace_pop_id};
@@ -191,6 +193,12 @@ impl PopTracker {
         self.unsent.is_empty()
             && self.settlements.is_empty()
             && in_flight.all(|request| request.pop_id.is_none())
+    }
+
+    /// For a pop that was taken over as [`Takeover::Unsent`].
+    pub fn before_sending(&self, pop: AnsweredPop) {
+        self.journal.remove(pop.id);
+        self.journal.flush();
     }
 
     /// Settles a pop that a front end has taken over.
@@ -365,8 +373,10 @@ impl PopTracker {
             let is_sent =
                 |pop: &mut RepliedPop| first_unsent.is_none_or(|seq| is_seq_before(pop.seq, seq));
             while let Some(sent) = unsent.pop_front_if(is_sent) {
-                if !clients.take_over_pop(*client, sent.seq, sent.pop) {
-                    settlements.settle(sent.pop, Verdict::Confirm);
+                match clients.take_over_pop(*client, sent.seq, sent.pop) {
+                    None => settlements.settle(sent.pop, Verdict::Confirm),
+                    Some(Takeover::HandedOut) => {}
+                    Some(Takeover::Unsent) => list_again(sent.pop, journal),
                 }
             }
             if is_closed {
@@ -379,14 +389,17 @@ impl PopTracker {
     }
 }
 
-/// Also lists the pop in the journal again, which it may have left for a send: the process may end before its
-/// return is logged.
+/// The pop may have left the journal for a send, and the process may end before its return is logged.
 #[cold]
 fn return_unsent(pop: AnsweredPop, settlements: &mut Settlements, journal: &PopJournal) {
+    list_again(pop, journal);
+    settlements.settle(pop, Verdict::Return);
+}
+
+fn list_again(pop: AnsweredPop, journal: &PopJournal) {
     journal.remove(pop.id);
     journal.record(pop.id, &[pop.slot]);
     journal.flush();
-    settlements.settle(pop, Verdict::Return);
 }
 
 /// What a reply says about a pop.
