@@ -73,7 +73,8 @@ impl Engine {
         if !is_local && self.notifies_misses() {
             // Reads in log order are never repeated, so they can be pipelined.
             return self.read_in_log_order(client, request, slot);
-        } else if !is_local {
+        }
+        if !is_local {
             return self.read_remote(client, request, (slot, shard), (path, is_kept));
         }
         let seq = client.next_reply_seq();

@@ -37,7 +37,7 @@ impl PopTicket {
         }
     }
 
-    /// For a call that is [forwarded](super::Call::for_remote_client): waits until the end of its reply may be sent.
+    /// For a [remote client's call](super::Call::for_remote_client): waits until the end of its reply may be sent.
     pub fn poll_clearance(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let clearance = self.clearance.get_or_insert_with(|| {
             let (sender, receiver) = oneshot::channel();

@@ -201,7 +201,7 @@ impl PopTracker {
         self.journal.flush();
     }
 
-    /// Settles a pop that a front end has taken over.
+    /// Settles a pop that a front end has taken over. The iteration's flush of the journal covers a return.
     pub fn settle_taken_over(&mut self, pop: AnsweredPop, has_arrived: bool) {
         match has_arrived {
             true => self.settlements.settle(pop, Verdict::Confirm),
@@ -386,6 +386,7 @@ impl PopTracker {
             }
             !unsent.is_empty()
         });
+        journal.flush();
     }
 }
 
@@ -396,10 +397,10 @@ fn return_unsent(pop: AnsweredPop, settlements: &mut Settlements, journal: &PopJ
     settlements.settle(pop, Verdict::Return);
 }
 
+/// The caller flushes the journal.
 fn list_again(pop: AnsweredPop, journal: &PopJournal) {
     journal.remove(pop.id);
     journal.record(pop.id, &[pop.slot]);
-    journal.flush();
 }
 
 /// What a reply says about a pop.
