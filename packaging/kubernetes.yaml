@@ -65,8 +65,6 @@ spec:
   serviceName: quorate-nodes
   replicas: 3
   podManagementPolicy: Parallel
-  # A pod is ready before it has copied the eventual databases. A rolling update leaves it this long for that.
-  minReadySeconds: 30
   selector:
     matchLabels: {app: quorate}
   template:

@@ -1,8 +1,8 @@
 //! Compares the throughput of commands sent in process to an embedded node with that of its network clients. See
 //! `perf/README.md`.
 //!
-//! `cargo bench --bench embedded` prints a Markdown table. The node runs on CPU 0 and the caller on CPU 1, unless a
-//! table row says otherwise. Needs `redis-benchmark`.
+//! `cargo bench --bench embedded` prints a Markdown table. The node runs on CPU 0 and the caller on CPU 1, as does
+//! `redis-benchmark`, which drives the connections. The two alternate.
 
 use std::error::Error;
 use std::pin::pin;
@@ -13,12 +13,14 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use quorate::{Consistency, Durability, Node};
+use quorate::{Durability, Node};
 
 const KEY_COUNT: usize = 100_000;
 const VALUE: &str = "0123456789abcdef0123456789abcdef";
 const ROUNDS: usize = 5;
-const COMMANDS_PER_BATCH: usize = 100;
+
+/// The commands in a batch or a pipeline, and how many of those are in flight.
+const SHAPES: [(usize, usize); 4] = [(1, 1), (16, 50), (100, 1), (1000, 8)];
 
 /// How long each row of the table is measured in each round.
 const MEASUREMENT_WINDOW: Duration = Duration::from_secs(1);
@@ -48,43 +50,33 @@ fn main() -> Result<(), Box<dyn Error>> {
             .collect::<Result<Vec<_>, _>>()?;
     }
     let bench = Bench { node, keys, port };
-    let rows: [(&str, &dyn Fn() -> f64); 8] = [
-        ("GET at `stale`, one after the other", &|| {
-            bench.sequential_get_rate(1)
-        }),
-        ("the same from a thread on the node's own CPU", &|| {
-            bench.sequential_get_rate(0)
-        }),
-        ("100 GET at `stale` at a time", &|| {
-            bench.batch_rate("GET", 1)
-        }),
-        ("8 times 100 of them", &|| bench.batch_rate("GET", 8)),
-        ("GET by 50 connections at P=16", &|| {
-            bench.redis_benchmark_rate("get")
-        }),
-        ("100 SET at `low` at a time", &|| bench.batch_rate("SET", 1)),
-        ("8 times 100 of them", &|| bench.batch_rate("SET", 8)),
-        ("SET by 50 connections at P=16", &|| {
-            bench.redis_benchmark_rate("set")
-        }),
-    ];
-    let mut rates = vec![Vec::new(); rows.len()];
-    for _ in 0..ROUNDS {
-        for (row, (_, measure)) in rows.iter().enumerate() {
-            rates[row].push(measure());
+    pin_to_cpu(1);
+    println!("| command | batch | in flight | calls/s | connections' commands/s | ratio |");
+    println!("|---|---|---|---|---|---|");
+    for command in ["GET", "SET"] {
+        for (size, count) in SHAPES {
+            let measure = |_| {
+                let calls = bench.batch_rate(command, size, count);
+                Ok([calls, bench.connection_rate(command, size, count, calls)?])
+            };
+            let rounds: Result<Vec<_>, Box<dyn Error>> = (0..ROUNDS).map(measure).collect();
+            let rounds = rounds?;
+            let [calls, connections] = [0, 1].map(|at| spread(&rounds, |round| round[at])[1]);
+            let [low, ratio, high] = spread(&rounds, |[calls, connections]| calls / connections);
+            println!(
+                "| {command} | {size} | {count} | {calls:.0} | {connections:.0} | {ratio:.2} ({low:.2} to {high:.2}) |"
+            );
         }
-    }
-    println!("| | a second, median | lowest and highest | us each |\n|---|---|---|---|");
-    for ((name, _), mut rates) in rows.iter().zip(rates) {
-        rates.sort_by(f64::total_cmp);
-        let [low, median, high] = [0, ROUNDS / 2, ROUNDS - 1].map(|at| rates[at]);
-        println!(
-            "| {name} | {median:.0} | {low:.0} to {high:.0} | {:.2} |",
-            1e6 / median
-        );
     }
     bench.node.stop().wait()?;
     Ok(())
+}
+
+/// The lowest, the median and the highest `figure` of the rounds.
+fn spread(rounds: &[[f64; 2]], figure: impl Fn([f64; 2]) -> f64) -> [f64; 3] {
+    let mut figures = Vec::from_iter(rounds.iter().copied().map(figure));
+    figures.sort_by(f64::total_cmp);
+    [0, ROUNDS / 2, ROUNDS - 1].map(|at| figures[at])
 }
 
 struct ThreadWaker(Thread);
@@ -123,83 +115,60 @@ fn pin_to_cpu(cpu: usize) {
     }
 }
 
-/// Calls `work` repeatedly for `MEASUREMENT_WINDOW`, and returns the operations per second. `work` receives the number
-/// of operations done so far, and returns how many more it has done.
-fn measure_rate(mut work: impl FnMut(usize) -> usize) -> f64 {
-    let (started, mut done) = (Instant::now(), 0);
-    while started.elapsed() < MEASUREMENT_WINDOW {
-        done += work(done);
-    }
-    done as f64 / started.elapsed().as_secs_f64()
-}
-
 impl Bench {
     /// Picks keys in a cache-unfriendly order.
     fn key(&self, number: usize) -> &str {
         &self.keys[number.wrapping_mul(7_919) % KEY_COUNT]
     }
 
-    fn sequential_get_rate(&self, cpu: usize) -> f64 {
-        pin_to_cpu(cpu);
-        let rate = measure_rate(|done| {
-            let get = self.node.execute(["GET", self.key(done)]);
-            let reply = block_on(get.at(Consistency::Stale));
-            usize::from(reply.is_ok())
-        });
-        pin_to_cpu(1);
-        rate
+    /// Commands per second with `count` batches of `size` in flight.
+    fn batch_rate(&self, command: &str, size: usize, count: usize) -> f64 {
+        let word_count = if command == "GET" { 2 } else { 3 };
+        let batch = |from: usize| {
+            let words = |number| {
+                [command, self.key(number), VALUE]
+                    .into_iter()
+                    .take(word_count)
+            };
+            self.node.execute_all((from..from + size).map(words))
+        };
+        let started = Instant::now();
+        let client = async |client: usize| {
+            let mut done = 0;
+            while started.elapsed() < MEASUREMENT_WINDOW {
+                let replies = batch(client * KEY_COUNT / count + done).await;
+                done += replies.iter().filter(|reply| reply.is_ok()).count();
+            }
+            done
+        };
+        let done: usize = block_on(join_all((0..count).map(client))).iter().sum();
+        done as f64 / started.elapsed().as_secs_f64()
     }
 
-    /// Operations per second with `count` batches in flight.
-    fn batch_rate(&self, command: &str, count: usize) -> f64 {
-        measure_rate(|done| {
-            let batches = (0..count).map(|batch| {
-                let from = done + batch * COMMANDS_PER_BATCH;
-                let key = |number| self.key(number);
-                match command {
-                    "GET" => {
-                        let gets =
-                            (from..from + COMMANDS_PER_BATCH).map(|number| ["GET", key(number)]);
-                        self.node.execute_all(gets).at(Consistency::Stale)
-                    }
-                    _ => {
-                        let sets = (from..from + COMMANDS_PER_BATCH)
-                            .map(|number| ["SET", key(number), VALUE]);
-                        self.node.execute_all(sets)
-                    }
-                }
-            });
-            let replies = block_on(join_all(batches));
-            replies
-                .iter()
-                .flatten()
-                .filter(|reply| reply.is_ok())
-                .count()
-        })
-    }
-
-    /// The rate that `redis-benchmark` reports, or 0 if it is unavailable.
-    fn redis_benchmark_rate(&self, command: &str) -> f64 {
-        let port = self.port.to_string();
-        let words = [
-            "-c",
-            "1",
-            "redis-benchmark",
-            "-c",
-            "50",
-            "-P",
-            "16",
-            "-n",
-            "1000000",
-            "-d",
-            "32",
-        ];
-        let more = ["-r", "100000", "--csv", "-p", &port, "-t", command];
-        let output = Command::new("taskset").args(words).args(more).output();
-        let stdout = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        let stdout = stdout.unwrap_or_default();
-        let line = stdout.lines().last().unwrap_or_default();
-        let rate = line.split(',').nth(1).unwrap_or_default();
-        rate.trim_matches('"').parse().unwrap_or(0.0)
+    /// The same over `count` connections, for about as long if their rate is `expected`.
+    fn connection_rate(
+        &self,
+        command: &str,
+        size: usize,
+        count: usize,
+        expected: f64,
+    ) -> Result<f64, Box<dyn Error>> {
+        let requests = expected * MEASUREMENT_WINDOW.as_secs_f64();
+        let (port, bytes) = (self.port, VALUE.len());
+        let line = format!(
+            "-c {count} -P {size} -n {requests:.0} -d {bytes} -r {KEY_COUNT} --csv -p {port} -t {command}"
+        );
+        let output = Command::new("redis-benchmark")
+            .args(line.split(' '))
+            .output()?;
+        let stdout = String::from_utf8(output.stdout)?;
+        let rate = stdout
+            .lines()
+            .last()
+            .and_then(|line| line.split(',').nth(1));
+        Ok(rate
+            .ok_or("redis-benchmark printed no rate")?
+            .trim_matches('"')
+            .parse()?)
     }
 }

@@ -132,9 +132,12 @@
 //! 3. [`Map`]: a typed, replicated map.
 //! 4. [`Changes`]: a feed of key changes that can be resumed after a restart.
 //! 5. [`Watch`]: leadership, membership and connection events, and a timer that fires on the leader.
+//! 6. [`Subscription`]: Pub/Sub messages.
+//! 7. [`Call::decode`]: replies as Rust types.
 //!
 //! With the feature `redis`, a [`Session`] implements the `redis` crate's connection traits, so that crate's typed
-//! commands, pipelines and scripts work on it.
+//! commands, pipelines and scripts work on it. An application can turn off the default features: `tools` builds the
+//! program `quorate`, and `s3` lets `backup-dir` and `archive-dir` name a bucket.
 //!
 //! # Internals
 //! Only the items that this page lists are public API. The hidden modules exist for the binary, the tests and the
@@ -142,6 +145,11 @@
 
 // The simulator does not use `api`, `server` or `tools`, so its build omits them to save compile time.
 #![cfg_attr(feature = "sim", allow(dead_code, unused_imports))]
+// Some items of the lower layers serve only the tools or S3.
+#![cfg_attr(
+    not(all(feature = "s3", feature = "tools")),
+    allow(dead_code, unused_imports)
+)]
 
 #[cfg(not(feature = "sim"))]
 #[cfg_attr(not(internal_docs), doc(hidden))]
@@ -175,7 +183,7 @@ pub mod server;
 pub mod shard;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod storage;
-#[cfg(not(feature = "sim"))]
+#[cfg(all(feature = "tools", not(feature = "sim")))]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tools;
 
@@ -204,8 +212,8 @@ pub use self::{
     config::{Consistency, Durability},
     discovery::Discover,
     embed::{
-        Builder, Call, Calls, Changes, Command, Ending, Error, Event, Map, Node, Ready, Replica,
-        Reply, Session, State, ToArg, Watch, map,
+        Builder, Call, Calls, Changes, Command, Ending, Error, Event, Map, Message, Node, Pending,
+        Ready, Replica, Reply, Session, State, Subscription, ToArg, Watch, map,
     },
     error::Fatal,
     node::{ClusterCounters, ClusterView, DigestView, Indexes, MemberView},

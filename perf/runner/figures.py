@@ -80,6 +80,8 @@ BENCHMARKS = {
     "large-move": Benchmark("perf/groups BINARY --parts large-move --rounds 1"),
     "order": Benchmark("perf/groups BINARY --parts order --rounds 3"),
     "types": Benchmark("perf/module-types BINARY --rounds 9"),
+    "http": Benchmark("perf/http BINARY --rounds 5"),
+    "embedded": Benchmark("cargo bench --bench embedded"),
 }
 
 PEERS = ["Redis 8.8", "Valkey 9.1"]
@@ -347,4 +349,5 @@ BLOCKS: dict[str, Callable[[Outputs], str]] = {
     "round-trips": all_tables("round-trips", 3), "replicated": all_tables("replicated"),
     "replicated-optimized": all_tables("replicated-optimized"),
     "workloads": workloads("workloads", 3), "workloads-optimized": workloads("workloads-optimized", 1), "sizes": sizes,
+    "http": all_tables("http"), "embedded": all_tables("embedded"),
 }

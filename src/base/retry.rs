@@ -46,6 +46,11 @@ impl Backoff {
         }
     }
 
+    /// Gives up no earlier than at `deadline`.
+    pub fn postpone(&mut self, deadline: Deadline) {
+        self.deadline.0 = self.deadline.0.max(deadline.0);
+    }
+
     /// The delay before the next attempt, or `None` if it is time to give up.
     pub fn next_delay(&mut self, now_ms: u64) -> Option<Duration> {
         let delay_ms = self.delay_ms;

@@ -159,6 +159,7 @@ fn read_row(reader: &mut ByteReader<'_>) -> Result<Row, DeserializeError> {
         8 => Table::Moves,
         9 => Table::Locks,
         10 => Table::Decisions,
+        11 => Table::Application,
         46 => Table::Source,
         _ => return Err(DeserializeError("unknown table")),
     };

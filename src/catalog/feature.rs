@@ -101,6 +101,8 @@ pub enum Feature {
     /// A custom command sees only logical state if the script that calls it may write. The script is never charged for
     /// it as for a built-in command with a similar name.
     NestedCustomCommands,
+    /// A source's custom command without keys is dropped, like any other write, if its database is eventual.
+    EventualCustomCommands,
     /// `COMMAND INFO` reports -1 as the last key of a custom command whose keys end with its arguments.
     OpenKeyRanges,
     /// Every leader grants leases on the users.
@@ -111,6 +113,8 @@ pub enum Feature {
     LoggedRuns,
     /// `REPLICAOF` exposes the keys of an unfinished full sync only after a confirmation, and no script runs on them.
     GuardedFullSync,
+    /// No client reads between the log entries of a source's transaction.
+    GuardedSourceTransactions,
     /// The messages of a transaction with key commands are in its log entry.
     LoggedMessages,
     /// A script that the server stops is undone, and one with an effect cannot read an access clock.
@@ -126,6 +130,8 @@ pub enum Feature {
     AtomicFlush,
     /// Blocking commands over several slots, `KEYS` and `DBSIZE` see all groups at one instant.
     OneInstant,
+    /// A node asks a slow group whether it is working, and if so keeps waiting for it.
+    Liveness,
     /// A node asks the other groups for a script that it does not know.
     ScriptLookups,
     /// A slot lists its last deleted keys, so that `WATCH` of an absent key ignores the others.
@@ -134,6 +140,16 @@ pub enum Feature {
     PopExpiry,
     /// Deleting or replacing a key drops its unconfirmed pops.
     PurgedPops,
+    /// `SWAPDB` changes the `OBJECT VERSION` of every key in both databases.
+    SwappedVersions,
+    /// The log may use only the custom commands and types that all members have.
+    DeployedRegistrations,
+    /// The hash of a typed map is marked as such, and loses single entries to eviction.
+    EvictableMaps,
+    /// A receipt and a calling script get a NaN as `nan`.
+    NanReplies,
+    /// A script cannot call `FLUSHALL` while there are eventual databases, which it would skip.
+    CompleteFlushall,
 }
 
 impl Feature {
@@ -190,6 +206,7 @@ impl Feature {
             | Feature::MarkedRestores
             | Feature::LoggedRuns
             | Feature::GuardedFullSync
+            | Feature::GuardedSourceTransactions
             | Feature::LoggedMessages
             | Feature::UndoneScripts
             | Feature::ComputedChannels
@@ -197,11 +214,18 @@ impl Feature {
             | Feature::OneServerByDefault
             | Feature::AtomicFlush
             | Feature::OneInstant
+            | Feature::Liveness
             | Feature::ScriptLookups
             | Feature::DeletedKeyLists
             | Feature::PopExpiry
             | Feature::PurgedPops
+            | Feature::SwappedVersions
+            | Feature::DeployedRegistrations
+            | Feature::EvictableMaps
+            | Feature::NanReplies
+            | Feature::CompleteFlushall
             | Feature::NestedCustomCommands
+            | Feature::EventualCustomCommands
             | Feature::OpenKeyRanges => FIFTH,
         }
     }

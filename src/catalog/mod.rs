@@ -39,6 +39,7 @@
 //!
 //! The `node` module decides when to propose a catalog change.
 
+mod application;
 mod causes;
 mod change;
 mod clients;
@@ -80,6 +81,7 @@ use crate::base::slot_set::SlotSet;
 use crate::data::acl::Users;
 use crate::data::value::{BloomParameters, Digest, EncodingLimits};
 
+pub use application::Registrations;
 pub use causes::GroupPosition;
 pub use change::{CatalogChange, Row};
 pub use clients::{ClusterPause, PauseStep};
@@ -128,6 +130,8 @@ pub enum Table {
     Locks = 9,
     /// The outcomes of such transactions, from cluster version 3 on, and the rows of `causes.rs`.
     Decisions = 10,
+    /// The members' custom commands and types, see `application.rs`. From cluster version 5 on.
+    Application = 11,
     /// The `REPLICAOF` source, see `source.rs`.
     Source = 46,
 }
@@ -153,6 +157,8 @@ pub struct Catalog {
     /// See [`Catalog::script_data_bytes_max`].
     script_data_bytes_max: Option<u64>,
     code: CodeIndex,
+    /// The custom commands and types that the log may use; `None` below cluster version 5, which allows all.
+    deployed: Option<Arc<Registrations>>,
     source: Option<Source>,
     partition: OwnedSlots,
     moves: Arc<Moves>,
@@ -187,6 +193,7 @@ impl Default for Catalog {
             script_limits: ScriptLimits::default(),
             script_data_bytes_max: None,
             code: CodeIndex::default(),
+            deployed: None,
             source: None,
             partition: OwnedSlots::default(),
             moves: Arc::default(),
@@ -273,6 +280,10 @@ impl Catalog {
         self.record_restore_time(&mut change);
         let changes_moves = change.rows.iter().any(|row| row.table == Table::Moves);
         let changes_users = change.rows.iter().any(|row| row.table == Table::Users);
+        let changes_application = change
+            .rows
+            .iter()
+            .any(|row| row.table == Table::Application);
         let mut next = Catalog {
             rows: self.rows.clone(),
             code: self.code.clone(),
@@ -285,6 +296,9 @@ impl Catalog {
             next.users = self.users.clone();
         }
         for row in change.rows {
+            next.apply_row(row)?;
+        }
+        if changes_application && let Some(row) = next.next_deployed_row() {
             next.apply_row(row)?;
         }
         next.moves = match changes_moves {
@@ -525,6 +539,7 @@ impl Catalog {
                 Table::Cluster => false,
                 Table::Settings => settings::parse_into(name, text(), &mut settings),
                 Table::Memory => memory::is_known_row(name, value),
+                Table::Application => application::is_known_row(name, value),
                 // `apply_row` has validated the code. ACL rules unknown to this build grant no permissions.
                 Table::Scripts | Table::Libraries | Table::Users => true,
                 // `read_moves` and `apply_row` have validated these rows.
@@ -555,6 +570,8 @@ impl Catalog {
         }
         self.incomplete_keys_error = self.find_incomplete_keys_error();
         (self.version, self.settings) = (version, settings);
+        let is_restricted = Feature::DeployedRegistrations.is_in(version);
+        self.deployed = is_restricted.then(|| Arc::new(self.read_deployed()));
         (self.script_limits, self.script_data_bytes_max) = (settings.scripts, None);
         if Feature::SharedScriptMemoryLimit.is_in(version) && !self.is_script_memory_set() {
             let members = self.script_memory_limits().map(|(_, bytes)| bytes as usize);

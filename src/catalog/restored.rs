@@ -23,6 +23,7 @@ pub const UNFINISHED_RESTORE: &str = RESTORE_ERROR.split_at("LOADING ".len()).1;
 const RESTORE_ERROR: &str = "LOADING a restore is running or was interrupted: wait for it, repeat it, or give it up \
                              with quorate restore --abort";
 const FULL_SYNC_ERROR: &str = "LOADING a full sync from the source is in progress";
+const TRANSACTION_ERROR: &str = "LOADING a large transaction of the source is being applied";
 
 impl CatalogChange {
     pub fn end_restore() -> CatalogChange {
@@ -37,7 +38,8 @@ impl Catalog {
         self.is_restoring
     }
 
-    /// The error for a read while the keys are only a part of the dataset: a restore or a full sync is unfinished.
+    /// The error for a read while the keys are only a part of the dataset: a restore, a full sync or a
+    /// transaction of the source is unfinished.
     #[inline]
     pub fn incomplete_keys_error(&self) -> Option<&'static str> {
         self.incomplete_keys_error
@@ -46,6 +48,7 @@ impl Catalog {
     pub(super) fn find_incomplete_keys_error(&self) -> Option<&'static str> {
         match self.source() {
             Some(source) if source.position.phase == SourcePhase::Loading => Some(FULL_SYNC_ERROR),
+            Some(source) if source.position.is_in_transaction => Some(TRANSACTION_ERROR),
             _ => self.is_restoring.then_some(RESTORE_ERROR),
         }
     }
@@ -94,6 +97,7 @@ impl Catalog {
                 false
             }
             Table::Memory
+            | Table::Application
             | Table::Partition
             | Table::Moves
             | Table::Locks

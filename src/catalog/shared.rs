@@ -33,6 +33,7 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
         }
         Table::Cluster
         | Table::Memory
+        | Table::Application
         | Table::Moves
         | Table::Locks
         | Table::Decisions

@@ -7,7 +7,7 @@
 //! | row | value |
 //! |---|---|
 //! | `place` | the source's host and port, and the replication session id, separated by spaces |
-//! | `at` | the replication position: phase, replication id, offset and database, separated by spaces |
+//! | `at` | the replication position: phase, replication id, offset, database and, inside a transaction, `multi`, separated by spaces |
 //! | `asked` | the host, port and Unix time in ms of a `REPLICAOF` that would delete keys, and so must be repeated |
 //! | `dropped` | write failure counts (`dropped_writes.rs`), created by a full sync at cluster version 2 or later |
 
@@ -19,6 +19,8 @@ const ADDRESS_ROW: &[u8] = b"place";
 const POSITION_ROW: &[u8] = b"at";
 const UNCONFIRMED_SOURCE_ROW: &[u8] = b"asked";
 const DROPPED_WRITES_ROW: &[u8] = b"dropped";
+
+const TRANSACTION_MARK: &str = " multi";
 
 /// The phase of replication from a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub struct SourcePosition {
     pub offset: u64,
     /// The database selected in the source's command stream.
     pub db: u8,
+    /// The offset lies inside a transaction that exceeds a log entry, so no client may read. Needs cluster version 5.
+    pub is_in_transaction: bool,
 }
 
 impl SourcePosition {
@@ -71,12 +75,16 @@ impl SourcePosition {
             replication_id: "?".into(),
             offset: 0,
             db: 0,
+            is_in_transaction: false,
         }
     }
 
     /// Parses a position row. `None` if it is malformed.
     pub fn parse(text: &[u8]) -> Option<SourcePosition> {
-        let mut words = std::str::from_utf8(text).ok()?.split(' ');
+        let unmarked = text.strip_suffix(TRANSACTION_MARK.as_bytes());
+        let mut words = std::str::from_utf8(unmarked.unwrap_or(text))
+            .ok()?
+            .split(' ');
         let phase = words.next()?;
         let position = SourcePosition {
             phase: SourcePhase::ALL
@@ -85,6 +93,7 @@ impl SourcePosition {
             replication_id: words.next()?.to_string(),
             offset: words.next()?.parse().ok()?,
             db: words.next()?.parse().ok()?,
+            is_in_transaction: unmarked.is_some(),
         };
         words.next().is_none().then_some(position)
     }
@@ -93,7 +102,12 @@ impl SourcePosition {
 impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (phase, id) = (self.phase.name(), &self.replication_id);
-        write!(f, "{phase} {id} {} {}", self.offset, self.db)
+        let mark = if self.is_in_transaction {
+            TRANSACTION_MARK
+        } else {
+            ""
+        };
+        write!(f, "{phase} {id} {} {}{mark}", self.offset, self.db)
     }
 }
 
@@ -196,8 +210,8 @@ impl CatalogChange {
         change
     }
 
-    /// Replaces the source, but keeps the position and the dropped writes. During a full sync, the keys that it has
-    /// loaded thus stay hidden until the new source's snapshot replaces them.
+    /// Replaces the source, but keeps the position and the dropped writes. Incomplete keys thus stay hidden until
+    /// the new source completes or replaces them.
     pub fn replace_source(host: &str, port: u16, session_id: u64) -> CatalogChange {
         let address = format!("{host} {port} {session_id}").into_bytes();
         CatalogChange {

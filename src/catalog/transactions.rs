@@ -82,6 +82,11 @@ fn take_list(bytes: &mut &[u8]) -> Option<Vec<u16>> {
 }
 
 impl Attempt {
+    /// Whether it only locks, for a keyspace-wide read. It always aborts, so its decider is a participant too.
+    pub fn is_hold(&self) -> bool {
+        self.participants.contains(&self.decider)
+    }
+
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = self.id.to_vec();
         out.put_u64_le(self.epoch);

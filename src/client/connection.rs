@@ -15,16 +15,14 @@ use bytes::Bytes;
 use crate::base::config::{Config, Name};
 use crate::base::error::Unavailable;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX};
-use crate::base::metrics::{
-    BackupInfo, Counters, RequestSample, count_error_reply, count_if_error,
-};
+use crate::base::metrics::{BackupInfo, Counters, RequestSample, count_error_reply};
 use crate::command::Outcome;
 use crate::command::session::{ReplyMode, Role, Session, WatchedKey};
 use crate::command::subscriber_counts::Listing;
 use crate::data::acl::User;
 use crate::net::resp::{
     Args, Failure, Protocol, Reply, decode_unavailable, encode, encode_bulk, encode_unavailable,
-    is_tagged, parse_int,
+    is_tagged,
 };
 use crate::psync;
 use crate::shard::connection_order::{ConnectionOrder, InFlight};
@@ -43,7 +41,10 @@ use super::splices::ZeroCopyValues;
 use super::subscribe_start::SubscribeStart;
 use super::view::ClientView;
 
+mod arrival;
 mod repetition;
+
+use arrival::{process_arrived_reply, write_reply};
 
 /// Gives request handling access to the clients that are connected to one core.
 pub trait Clients {
@@ -117,6 +118,8 @@ pub struct Client {
     pub marks: ReplyMarks,
     /// Errors in `out` keep the tag that says whether their command has run (see [`Failure`]). Set for in-process calls.
     pub keeps_error_tags: bool,
+    /// The client's levels belong to its request, not its connection, so a command that would ignore one is refused.
+    pub has_strict_levels: bool,
     /// The sequence number of the batch that carried the client's last write, or 0.
     pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
@@ -164,6 +167,8 @@ pub struct Client {
     /// The client has sent `PUBLISH`, so one of its remote requests may be a message.
     pub has_published: bool,
     pub subscribe_start: Option<Box<SubscribeStart>>,
+    /// The next request is a revocation that waits for its lock (`node/request/revocation.rs`).
+    pub awaits_revocation_lock: bool,
     /// Encoded push messages, held back while a transaction executes.
     deferred_pushes: Vec<u8>,
     /// A buffer for encoding out-of-order replies. Empty between calls.
@@ -523,10 +528,18 @@ impl Client {
         });
         if caller.is_read {
             self.on_read_done(caller, bytes);
-        } else if let Some(reason) = refusal {
+        } else if let Some(reason) = refusal
+            && !self.is_dropped_call(caller)
+        {
             self.backlog.on_write_refused(reason);
         }
         bytes
+    }
+
+    /// Whether the request is an in-process blocking call that the application has dropped. No later call relies on it.
+    fn is_dropped_call(&self, caller: &Caller) -> bool {
+        let is_last = caller.seq.wrapping_add(1) == self.next_reply_seq();
+        caller.client & super::CALL_ID_BIT != 0 && self.has_peer_closed && is_last
     }
 
     /// Like [`Client::complete_request`], for a bulk string that may be sent zero-copy.
@@ -867,6 +880,11 @@ impl Client {
         self.holds_requests_until_idle = self.remote_in_flight > 0;
     }
 
+    /// Spares the retries of an idle client's request while it waits for a response that has no reply slot.
+    pub fn set_requests_held(&mut self, is_held: bool) {
+        self.holds_requests_until_idle = is_held;
+    }
+
     /// Memory used by replies, the transaction, watched keys, subscriptions and tracking.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
@@ -914,71 +932,6 @@ impl Client {
             ReplyMode::SkipNext => {
                 self.session.reply_mode = ReplyMode::On;
                 true
-            }
-        }
-    }
-}
-
-/// Appends the reply that `write` encodes to `out`, and counts it if it is an error.
-#[inline]
-fn write_reply(write: &mut dyn FnMut(&mut Vec<u8>), out: &mut Vec<u8>, keeps_tags: bool) {
-    let before = out.len();
-    write(out);
-    let reply = &mut out[before..];
-    if is_tagged(reply) {
-        let tag = std::mem::replace(&mut reply[0], b'-');
-        count_if_error(reply);
-        if keeps_tags {
-            reply[0] = tag;
-        }
-    } else {
-        count_if_error(reply);
-    }
-}
-
-/// Processes an arrived reply according to the [`ReplySlot`] that was reserved for it, and appends any output to `out`.
-fn process_arrived_reply(
-    session: &mut Session,
-    awaited: ReplySlot,
-    write: &mut dyn FnMut(&mut Vec<u8>),
-    out: &mut Vec<u8>,
-    keeps_tags: bool,
-) {
-    match awaited {
-        ReplySlot::Pending => write_reply(write, out, keeps_tags),
-        ReplySlot::PendingForExec => {
-            let mut reply = Vec::new();
-            write_reply(write, &mut reply, keeps_tags);
-            session.set_key_commands_reply(reply);
-        }
-        ReplySlot::Failed(error) if session.awaits_key_commands_reply() => {
-            session.set_key_commands_reply(error.into())
-        }
-        ReplySlot::Failed(error) => out.extend_from_slice(&error),
-        ReplySlot::Muted
-        | ReplySlot::Ready(_)
-        | ReplySlot::Inline(..)
-        | ReplySlot::ZeroCopy(_)
-        | ReplySlot::HeldUntilRelease(_) => {}
-        ReplySlot::WatchVersion { mut watched, last } => {
-            let mut version = Vec::new();
-            write(&mut version);
-            let text = version
-                .strip_prefix(b":")
-                .and_then(|text| text.strip_suffix(b"\r\n"));
-            if let Some(version) = text.and_then(parse_int) {
-                watched.version = version as u64;
-                session.watch(watched);
-                if last {
-                    encode(&Reply::Ok, session.protocol, out);
-                }
-            } else {
-                // The version query failed, so make `EXEC` treat the key as changed.
-                watched.version = u64::MAX;
-                session.watch(watched);
-                if last {
-                    write_reply(&mut |out| out.extend_from_slice(&version), out, keeps_tags);
-                }
             }
         }
     }

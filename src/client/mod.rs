@@ -17,6 +17,7 @@ mod forwarding;
 mod read_window;
 mod reply_marks;
 mod request;
+mod revocation;
 mod script_attempt;
 mod source_link;
 mod splices;
@@ -33,6 +34,7 @@ pub use request::{
     CALL_ID_BIT, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command, fail_now,
     is_seq_before, reply_now,
 };
+pub use revocation::{LockToken, ScriptHold, lock_token};
 pub use script_attempt::{ProvisionalScript, RerunQueue};
 pub use source_link::{
     SourceLinkStatus, replica_info_fields, replica_role_reply, source_info_fields,

@@ -19,6 +19,20 @@ pub struct Request<'r> {
     pub id: u64,
     pub spec: &'static Spec,
     pub args: Args<'r>,
+    /// The slot of its only key, if that has already been hashed.
+    pub slot: Option<u16>,
+}
+
+impl<'r> Request<'r> {
+    #[inline]
+    pub fn new(id: u64, spec: &'static Spec, args: Args<'r>) -> Request<'r> {
+        Request {
+            id,
+            spec,
+            args,
+            slot: None,
+        }
+    }
 }
 
 /// What the connection does after a request.
@@ -94,6 +108,9 @@ pub fn encode_client_command(
     }
     if client.session.is_no_touch && catalog.supports(Feature::NoTouch) {
         mutation::set_no_touch(&mut out[start..]);
+    }
+    if client.session.is_map_write && catalog.supports(Feature::EvictableMaps) {
+        mutation::set_map_write(&mut out[start..]);
     }
     if client.script.is_encoding {
         mutation::set_provisional(&mut out[start..]);

@@ -19,8 +19,6 @@ pub struct SourceLinkStatus {
     pub last_io_ms: u64,
     /// Snapshot bytes received during a full sync.
     pub loaded_bytes: u64,
-    /// The transactions that were too large for one log entry, and so were not applied atomically.
-    pub divided_transactions: u64,
     /// The source runs in cluster mode, so it may have only part of the keys.
     pub is_cluster_node: bool,
     /// Why the link is down. Empty if there is no error.
@@ -86,7 +84,6 @@ pub fn source_info_fields(
         add("_lag_bytes", lag_bytes.to_string());
         add("_lag_seconds", idle_s.to_string());
         add("_loaded_bytes", status.loaded_bytes.to_string());
-        add("_divided", status.divided_transactions.to_string());
         add(
             "_cluster_enabled",
             u8::from(status.is_cluster_node).to_string(),

@@ -38,6 +38,12 @@ impl ZeroCopyValues {
         self.bytes = 0;
     }
 
+    /// Removes the values, and returns each with its offset.
+    pub fn drain(&mut self) -> impl Iterator<Item = (usize, Bytes)> {
+        self.bytes = 0;
+        self.values.drain(..)
+    }
+
     /// The slices of `out` interleaved with the values, after the first `skipped` bytes.
     pub fn slices<'s>(
         &'s self,

@@ -13,7 +13,7 @@ use super::move_step::words;
 use super::pops::{REDELIVER_ID, RETURN_ID};
 use super::spec::Spec;
 use super::{
-    EVICT_ID, EXEC_ID, EXPIRE_ID, ONCE_ID, SOURCE_BATCH_ID, declares_no_writes,
+    EVICT_FIELDS_ID, EVICT_ID, EXEC_ID, EXPIRE_ID, ONCE_ID, SOURCE_BATCH_ID, declares_no_writes,
     decode_queued_command, mutation,
 };
 
@@ -91,9 +91,8 @@ pub fn is_refused_while_frozen(catalog: &Catalog, spec: &Spec, command: &[u8]) -
         return true;
     };
     let is_refused = |spec: &Spec, args: Args<'_>| match spec.id {
-        ONCE_ID | SOURCE_BATCH_ID | FLUSH_ID | EXPIRE_ID | EVICT_ID | RETURN_ID | REDELIVER_ID => {
-            true
-        }
+        ONCE_ID | SOURCE_BATCH_ID | FLUSH_ID | EXPIRE_ID | EVICT_ID | EVICT_FIELDS_ID
+        | RETURN_ID | REDELIVER_ID => true,
         _ => !spec.name.starts_with("__") && may_change_data(catalog, spec, args),
     };
     let first_queued = match spec.id {

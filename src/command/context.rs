@@ -62,6 +62,8 @@ pub struct Context<'c> {
     pub is_origin: bool,
     /// Whether the client has set `CLIENT NO-TOUCH`.
     pub is_no_touch: bool,
+    /// Whether a hash that the command writes is a typed map; see `Hash::is_map`.
+    pub is_map_write: bool,
     pub script_mode: ScriptMode,
     /// Whether a script has called the command.
     pub in_script: bool,
@@ -80,6 +82,12 @@ pub struct Context<'c> {
 /// The error for a command that spans an eventually consistent ("eventual") and a Raft-replicated database.
 pub const MIXED_CONSISTENCY_MODES: Error = Error::from_static(
     "ERR one of the two databases is eventual and has no log: a command is about databases of one kind",
+);
+
+/// The eventual databases have no log, so they cannot be emptied atomically with the others.
+pub const NESTED_FLUSHALL_UNSUPPORTED: Error = Error::from_static(
+    "ERR FLUSHALL is refused in a transaction or script, where it cannot empty the eventual databases: send it on \
+     its own, or use FLUSHDB",
 );
 
 impl Context<'_> {

@@ -9,13 +9,15 @@
 //! - A command that declares keys can touch only those that its request has, which may be none. Any other command may
 //!   touch any key, so it runs on all keyspaces (`key_scope`).
 //! - A command's shards follow from its definition, never from the slot in its log header.
+//! - A command or type that some member lacks has no effect on any replica (`catalog/application.rs`).
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::LazyLock;
 
+use crate::base::error::Fatal;
 use crate::base::sync::Mutex;
-use crate::catalog::version;
+use crate::catalog::{Catalog, Registrations, version};
 use crate::command::lua::Server;
 use crate::data::acl::COMMAND_IDS_MAX;
 use crate::data::value::{Custom, CustomType};
@@ -59,7 +61,7 @@ pub trait CommandContext {
     /// Changes the custom value at `key`. A missing key is created with `create`.
     ///
     /// # Errors
-    /// The key holds another type, or the command may not change it.
+    /// The key holds another type, the command may not change it, or a member has not registered the type.
     fn update_value(
         &mut self,
         key: &[u8],
@@ -111,6 +113,21 @@ pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
 /// After the first call, no more commands can be registered.
 pub fn are_any_registered() -> bool {
     !COMMANDS.is_empty()
+}
+
+/// The commands and types of this process. After the first call, no more commands can be registered.
+pub fn registrations() -> Registrations {
+    let types = CustomType::all();
+    let types = types.iter().map(|one| (one.name, one.version));
+    Registrations::new(specs().map(|spec| spec.name), types)
+}
+
+/// The error for a custom command that is not deployed. A receipt can store it, so its text must not change.
+pub fn undeployed_command_error(name: &[u8]) -> Error {
+    Error::new(format!(
+        "ERR the command '{}' is refused until every member of the cluster has registered it",
+        name.escape_ascii()
+    ))
 }
 
 /// Registers a command in this process. Its id is assigned when the table is built.
@@ -237,13 +254,14 @@ pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec,
 /// applied without it. `spans` is scratch space.
 #[inline]
 pub fn unregistered_name(
+    catalog: &Catalog,
     spec: &Spec,
     header: MutationHeader,
     bytes: &[u8],
     spans: &mut Vec<Span>,
 ) -> Option<String> {
     match spec.id {
-        WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID => name_if_unregistered(bytes),
+        WRITE_PLACEHOLDER_ID | READ_PLACEHOLDER_ID => name_if_unregistered(catalog, bytes),
         id if carries_transaction(id) => {
             let transaction = transaction_args(spec, mutation::parse_args(bytes, header, spans)?)?;
             // A read changes nothing, unless a receipt stores its reply.
@@ -254,17 +272,38 @@ pub fn unregistered_name(
                 })
             };
             let mut needed = transaction.iter_from(2).filter(is_needed);
-            needed.find_map(name_if_unregistered)
+            needed.find_map(|queued| name_if_unregistered(catalog, queued))
         }
         _ => None,
     }
 }
 
-fn name_if_unregistered(placeholder: &[u8]) -> Option<String> {
+fn name_if_unregistered(catalog: &Catalog, placeholder: &[u8]) -> Option<String> {
     let name = mutation::first_argument(placeholder)?;
-    by_name(name)
-        .is_none()
+    (by_name(name).is_none() && catalog.is_command_deployed(name))
         .then(|| String::from_utf8_lossy(name).into_owned())
+}
+
+/// Why a node stops that lacks the command `name`.
+pub fn unregistered_message(name: &str) -> String {
+    format!(
+        "the log contains the custom command '{name}', which this application has not registered: register it, or \
+         run the application that does"
+    )
+}
+
+/// Called before a logged script or custom command with an effect calls the command `name`.
+///
+/// If the other replicas have a custom command of that name and this process does not, nothing more may run or be
+/// stored. The thread then unwinds, with a [`Fatal`] as the payload.
+#[inline]
+pub(super) fn stop_if_unregistered(catalog: &Catalog, name: &[u8]) {
+    let mut deployed = catalog.deployed_commands().iter();
+    if let Some(name) = deployed.find(|one| one.as_bytes().eq_ignore_ascii_case(name))
+        && by_name(name.as_bytes()).is_none()
+    {
+        resume_unwind(Box::new(Fatal::Setup(unregistered_message(name))));
+    }
 }
 
 /// The keys that a custom command may access: its declared keys, or all keys if it declares none. `None` for a built-in
@@ -284,6 +323,11 @@ pub(super) fn run(
     args: Args<'_>,
     inner: &mut dyn RunNested,
 ) -> Option<Outcome<'static>> {
+    // A read has no effect, unless a receipt stores its reply.
+    let has_effect = spec.writes() || context.is_reply_stored;
+    if is_placeholder(spec.id) && has_effect && !context.catalog.is_command_deployed(args.get(1)) {
+        return Some(Err(undeployed_command_error(args.get(1))));
+    }
     let (spec, args) = resolve_placeholder(spec, args);
     if is_placeholder(spec.id) {
         return Some(Err(Error::from_static(
@@ -294,6 +338,8 @@ pub(super) fn run(
     let mut keys = Vec::new();
     spec.for_each_key(args, |index| keys.push(args.get(index)));
     let allowed = match spec.keys {
+        // An eventual database tracks the changes of declared keys only.
+        _ if context.script_mode.is_unlogged => AllowedKeys::Named(context.db as u8, &keys),
         Keys::None if context.catalog.is_partitioned() => AllowedKeys::Slots(Vec::new()),
         Keys::None => {
             assert!(
@@ -346,7 +392,7 @@ impl CommandContext for Invocation<'_, '_> {
     fn call(&mut self, args: Args<'_>) -> Reply<'static> {
         // Unbounded recursion would crash every node, and again on each replay.
         let named = args.try_get(0).and_then(table::by_name);
-        if named.is_some_and(Spec::is_custom) {
+        if named.is_some_and(|spec| spec.is_custom() && self.calls.is_deployed(spec)) {
             let message = "ERR a command of the application cannot call another one";
             return Reply::Error(Error::from_static(message));
         }
@@ -388,6 +434,12 @@ impl CommandContext for Invocation<'_, '_> {
         let changed = self
             .calls
             .with_key_access(self.command, key, true, |context| {
+                let name = custom_type.name;
+                if context.catalog.deployed_type_version(name).is_none() {
+                    return Err(Error::new(format!(
+                        "ERR the type '{name}' is not registered on every member of the cluster"
+                    )));
+                }
                 let is_other = |custom: &Custom| custom.name() != custom_type.name;
                 let found = context.peek::<Custom>(key)?;
                 if found.is_some_and(is_other) {

@@ -103,7 +103,7 @@ fn a_transaction_needs_its_custom_writes_but_not_its_reads() {
             by_id(EXEC_ID).unwrap(),
             mutation::parse_header(&bytes).unwrap(),
         );
-        let found = unregistered_name(spec, header, &bytes, &mut Vec::new());
+        let found = unregistered_name(&Catalog::default(), spec, header, &bytes, &mut Vec::new());
         assert_eq!(found.as_deref(), expected);
         if expected.is_none() {
             let words = OwnedArgs::new([&b"__exec"[..], arguments[0], arguments[1]]);

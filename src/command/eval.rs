@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::base::key_version::Version;
 use crate::catalog::{Catalog, Feature, UndeclaredKeys};
 use crate::command::lua::{self, Input};
-use crate::net::resp::{Args, Error, Protocol, parse_int};
+use crate::net::resp::{Args, Error, GARBLED_NAN, Protocol, Reply, parse_int};
 
 use super::context::Context;
 use super::custom;
@@ -119,6 +119,39 @@ pub(super) fn run(
 }
 
 fn run_unmeasured(
+    spec: &Spec,
+    context: &mut Context<'_>,
+    args: Args<'_>,
+    inner: &mut dyn RunNested,
+) -> Outcome<'static> {
+    // Below cluster version 5, the text of a NaN is garbled wherever it can reach the data.
+    let garbled = match (context.in_script, context.resp3) {
+        _ if context.supports(Feature::NanReplies) => None,
+        (false, _) if !context.is_reply_stored => None,
+        (true, true) => None,
+        (false, true) => Some(Reply::Raw(
+            format!(",{GARBLED_NAN}\r\n").into_bytes().into(),
+        )),
+        (_, false) => Some(Reply::bulk_owned(GARBLED_NAN)),
+    };
+    let mut reply = run_script_or_custom_command(spec, context, args, inner)?;
+    if let Some(garbled) = garbled {
+        replace_nans(&mut reply, &garbled);
+    }
+    Ok(reply)
+}
+
+fn replace_nans(reply: &mut Reply<'static>, replacement: &Reply<'static>) {
+    match reply {
+        Reply::Double(value) if value.is_nan() => *reply = replacement.clone(),
+        Reply::Array(items) | Reply::Set(items) | Reply::Map(items) | Reply::Push(items) => {
+            (items.iter_mut()).for_each(|item| replace_nans(item, replacement));
+        }
+        _ => {}
+    }
+}
+
+fn run_script_or_custom_command(
     spec: &Spec,
     context: &mut Context<'_>,
     args: Args<'_>,

@@ -64,9 +64,10 @@ const ALLOWED_COMMANDS: &[&str] = &[
     "unlink",
 ];
 
-/// Whether the command is in `ALLOWED_COMMANDS`. Checks the id too, because a custom command may shadow a listed name.
+/// Whether the command is in `ALLOWED_COMMANDS`, or is a custom one. That runs like a script: each of its calls is
+/// checked.
 fn is_in_allowlist(spec: &Spec) -> bool {
-    !spec.is_custom() && ALLOWED_COMMANDS.contains(&spec.name)
+    spec.is_custom() || ALLOWED_COMMANDS.contains(&spec.name)
 }
 
 /// Whether a command is allowed, indexed by command id.
@@ -88,12 +89,20 @@ const INCREX_OPTION_UNSUPPORTED: Error = Error::from_static(
      may increment at the same moment. Use a database with a log",
 );
 
+pub(super) const STATE_UNSUPPORTED: Error = Error::from_static(
+    "ERR an application's state is refused in an eventual database: it has strings and counters. Use a database \
+     with a log",
+);
+
 /// The error for a command that an eventually consistent database does not allow; `None` if it is allowed.
 #[inline]
 pub fn eventual_db_error(spec: &Spec, args: Args<'_>) -> Option<Error> {
     let is_allowed = IS_ALLOWED_BY_ID.get(usize::from(spec.id)).copied();
     match is_allowed.unwrap_or(false) && args.wire_len() <= EVENTUAL_REQUEST_BYTES_MAX {
-        true if spec.name == "increx" && unbounded_increment(args) == Ok(None) => {
+        true if spec.name == "increx"
+            && !spec.is_custom()
+            && unbounded_increment(args) == Ok(None) =>
+        {
             Some(INCREX_OPTION_UNSUPPORTED)
         }
         true => None,
@@ -102,7 +111,7 @@ pub fn eventual_db_error(spec: &Spec, args: Args<'_>) -> Option<Error> {
 }
 
 #[cold]
-fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
+pub(super) fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
     let name = spec.name.to_uppercase().replace('|', " ");
     if is_in_allowlist(spec) {
         return Error::new(format!(
@@ -121,7 +130,17 @@ fn rejection_error(spec: &Spec, args: Args<'_>) -> Error {
 /// Whether a command is independent of the selected database, and so is routed as usual even if an eventually
 /// consistent database is selected.
 pub fn is_db_independent(spec: &Spec) -> bool {
-    matches!(spec.keys, Keys::None) && !ALLOWED_COMMANDS.contains(&spec.name)
+    matches!(spec.keys, Keys::None) && !is_in_allowlist(spec)
+}
+
+/// Whether the command deletes its keys whatever their values are.
+#[inline]
+pub fn deletes_unconditionally(spec: &Spec, args: Args<'_>) -> bool {
+    match spec.name {
+        "del" | "unlink" | "getdel" => true,
+        "delex" => args.len() == 2 && !spec.is_custom(),
+        _ => false,
+    }
 }
 
 /// The amount by which a command such as `INCRBY` changes a counter. `None` unless that is all the command does.

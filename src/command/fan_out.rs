@@ -14,10 +14,12 @@ use crate::base::slot_set::SlotSet;
 use crate::catalog::{AttemptId, Catalog, version};
 use crate::data::keyspace::{EntryRef, ScanOrderRange};
 use crate::net::resp::{Args, Error, Reply, Token};
+use crate::rt::stall_point;
 
 use super::context::Context;
 use super::families::keys::{ScanOptions, position_of_cursor, random_entry};
 use super::group_split::parse_scan_range;
+use super::long_scan::ScanProgress;
 use super::mutation;
 use super::script_calls::RunNested;
 use super::spec::{Combine, Flags, Handler, KeyScope, Keys, Outcome, Route, Spec};
@@ -40,6 +42,9 @@ pub const FLUSH_ID: u16 = 693;
 pub const SIZE_ID: u16 = 695;
 /// `__bodies sha..` goes to all groups too, but names no slots. It replies with those of the scripts that the group has.
 pub const SCRIPT_BODIES_ID: u16 = 696;
+/// `__keys slots option..`: a `__scan` from cursor 0 whose `COUNT` reaches the end. The string is that of `__size`, whose
+/// length is the number, and then that of `__scan`.
+pub const KEYS_ID: u16 = 697;
 
 const fn spec(id: u16, name: &'static str, arity: i32, handler: Option<Handler>) -> Spec {
     Spec {
@@ -61,6 +66,10 @@ pub(super) const SPECS: &[Spec] = &[
     },
     Spec {
         version: version::FIFTH,
+        ..spec(KEYS_ID, "__keys", -2, Some(keys))
+    },
+    Spec {
+        version: version::FIFTH,
         route: Route::Read,
         ..spec(SCRIPT_BODIES_ID, "__bodies", -2, Some(bodies))
     },
@@ -74,7 +83,7 @@ pub(super) const SPECS: &[Spec] = &[
 
 #[inline]
 pub(super) fn is_part(spec: &Spec) -> bool {
-    matches!(spec.id, SCAN_ID..=FLUSH_ID | SIZE_ID)
+    matches!(spec.id, SCAN_ID..=FLUSH_ID | SIZE_ID | KEYS_ID)
 }
 
 pub(super) fn placement_of_part(args: Args<'_>) -> Placement {
@@ -113,6 +122,17 @@ fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let local = (context.require_local_shard()?, context.now_ms);
     let (cursor, keys) = options.scan_part(local, position, key_filter(context, &covered))?;
     part_reply(&covered, cursor, keys)
+}
+
+fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let (covered, mut string) = (covered_slots(context, args)?, encode_state(context));
+    let (options, state_len) = (ScanOptions::parse(context, args)?, string.len());
+    let local = (context.require_local_shard()?, context.now_ms);
+    let progress = ScanProgress::default();
+    stall_point(|| progress.check_elapsed_time());
+    let (_, keys) = options.scan_part(local, 0, key_filter(context, &covered))?;
+    string.extend(keys);
+    part_reply(&covered, state_len as u64, string)
 }
 
 fn random_key<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
@@ -157,9 +177,13 @@ fn size<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
         true => database.len(),
         false => database.len_in(&covered),
     };
+    part_reply(&covered, count as u64, encode_state(context))
+}
+
+fn encode_state(context: &Context<'_>) -> Vec<u8> {
     let mut state = context.version.to_le_bytes().to_vec();
-    state.extend(catalog.lock_ids().flatten());
-    part_reply(&covered, count as u64, state)
+    state.extend(context.latest_catalog().lock_ids().flatten());
+    state
 }
 
 /// The ids of the locks in a string of `__size`.

@@ -52,6 +52,7 @@ mod help;
 mod introspect;
 mod key_misses;
 mod levels;
+pub mod long_scan;
 pub mod lua;
 #[cfg(test)]
 mod metadata_tests;
@@ -96,18 +97,24 @@ pub mod wait_parts;
 pub use access::Access;
 pub use blocking::BlockingSpec;
 pub use confinement::{ConfinementCache, ScriptReach, ScriptUse};
-pub use context::{ChangeOrigin, Context, Dataset, Renames, Rng, ScriptMode, Visibility};
+pub use context::{
+    ChangeOrigin, Context, Dataset, NESTED_FLUSHALL_UNSUPPORTED, Renames, Rng, ScriptMode,
+    Visibility,
+};
 pub use eval::{
     declares_no_writes, has_uncached_script, names_unknown_script, skip_scripts_in_entry,
 };
-pub use eventual::{counter_increment, eventual_db_error, is_db_independent, runs_script};
+pub use eventual::{
+    counter_increment, deletes_unconditionally, eventual_db_error, is_db_independent, runs_script,
+};
 pub use expiry::parse_timeout_ms;
 pub use families::bloom::replay_error;
 pub use families::diagnostics::{DEBUG_DIGEST_VALUE_ID, DEBUG_OBJECT_ID};
+pub use families::hash::EVICT_FIELDS_ID;
 pub use families::hll::decode_registers as hll_registers;
 pub use families::keys::{
-    EVICT_ID, EXPIRE_ID, TOUCH_ID, cursor_at, merge_scan_parts, position_of_cursor,
-    shard_for_cursor, spec_at_version,
+    EVICT_ID, EXPIRE_ID, RESTORE_IDS, TOUCH_ID, check_flush_args, cursor_at, merge_scan_parts,
+    position_of_cursor, shard_for_cursor, spec_at_version,
 };
 pub use families::pubsub::{Fanout, PUBLISH_ID, SPUBLISH_ID};
 pub use families::script::scripts::Sha;
@@ -156,8 +163,6 @@ pub use transaction::{
     decode_queued_command, encode_watched_keys, for_each_db_key, for_each_db_key_without_catalog,
     run_transaction, transaction_args,
 };
-pub use user_change::{
-    DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, redact_rule, validate_setuser_rules,
-};
+pub use user_change::{DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, redact_rule, validate_user};
 pub use user_names::{parse_saved_users, user_or_deny_all, users};
 pub use user_settings::{ConfiguredUsers, load_acl_file, rule_options};

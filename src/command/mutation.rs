@@ -5,7 +5,7 @@
 //! | 4 | total length in bytes, including this field |
 //! | 2 | the command's id in the command table |
 //! | 2 | hash slot of the command's keys, [`NO_SINGLE_SLOT`] or [`LOCAL_GROUP_SLOTS`] |
-//! | 1 | database number; the top bit is flag 256 |
+//! | 1 | database number; the top bit is flag 256, and the next one flag 512 |
 //! | 1 | flags, see below |
 //! | 4 | number of arguments, excluding the command name |
 //! | .. | each argument: a 4-byte length, then its bytes |
@@ -17,6 +17,7 @@
 //! - 16: the client sent the command name in upper case.
 //! - 64: the client has set `CLIENT NO-TOUCH`. Written only from cluster version 3 on.
 //! - 128: the command is a provisional script; see `script_stop.rs`. Written only from cluster version 3 on.
+//! - 512: a hash that the command writes is a typed map. Written only from cluster version 5 on.
 //!
 //! All numbers are little-endian.
 
@@ -42,9 +43,10 @@ const TRAILER_FLAGS: u16 = Trailer::User as u16
 const UPPER_CASE_NAME_FLAG: u16 = 16;
 const NO_TOUCH_FLAG: u16 = 64;
 const PROVISIONAL_FLAG: u16 = 128;
+const MAP_WRITE_FLAG: u16 = 512;
 
-/// The bit of the database byte that holds flag 256.
-const HIGH_FLAG_BIT: u8 = 0x80;
+/// The bits of the database byte that hold the flags from 256 on, in reverse order.
+const HIGH_FLAG_BITS: u8 = 0xC0;
 
 /// Optional fields after the arguments. The discriminants are their flag bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,6 +100,11 @@ impl MutationHeader {
     }
 
     #[inline]
+    pub fn is_map_write(self) -> bool {
+        self.flags & MAP_WRITE_FLAG != 0
+    }
+
+    #[inline]
     pub fn is_provisional(self) -> bool {
         self.flags & PROVISIONAL_FLAG != 0
     }
@@ -137,12 +144,17 @@ pub fn set_provisional(bytes: &mut [u8]) {
     set_flag(bytes, PROVISIONAL_FLAG);
 }
 
+/// Flags the command at the start of `bytes` as a write of a typed map.
+pub fn set_map_write(bytes: &mut [u8]) {
+    set_flag(bytes, MAP_WRITE_FLAG);
+}
+
 #[inline]
 fn set_flag(bytes: &mut [u8], flag: u16) {
     if let Some([db, flags]) = bytes.get_mut(8..10) {
         let [low, high] = flag.to_le_bytes();
         *flags |= low;
-        *db |= high * HIGH_FLAG_BIT;
+        *db |= high.reverse_bits();
     }
 }
 
@@ -170,14 +182,14 @@ pub fn parse_header(bytes: &[u8]) -> Option<MutationHeader> {
         ])
     };
     let length = number(0) as usize;
-    let flags = u16::from_le_bytes([header[9], header[8] / HIGH_FLAG_BIT]);
+    let flags = u16::from_le_bytes([header[9], (header[8] & HIGH_FLAG_BITS).reverse_bits()]);
     (HEADER_BYTES..=bytes.len())
         .contains(&length)
         .then(|| MutationHeader {
             length,
             id: u16::from_le_bytes([header[4], header[5]]),
             slot: u16::from_le_bytes([header[6], header[7]]),
-            db: header[8] & !HIGH_FLAG_BIT,
+            db: header[8] & !HIGH_FLAG_BITS,
             is_memory_full: flags & MEMORY_FULL_FLAG != 0,
             flags,
             argument_count: number(10),

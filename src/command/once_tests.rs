@@ -100,3 +100,18 @@ fn scripts_see_the_option_only_from_cluster_version_3() {
         assert_eq!(has_option, version == version::THIRD);
     }
 }
+
+#[test]
+fn a_nan_replays_as_its_cluster_version_stored_it() {
+    for (version, text) in [(version::FOURTH, "N.aN"), (version::FIFTH, "nan")] {
+        let (mut fixture, line) = (Fixture::at_version(version), "EVAL return{{double=0/0}} 0");
+        let stored = format!("*1\r\n${}\r\n{text}\r\n", text.len());
+        assert_eq!(run_once(&mut fixture, line), stored.as_bytes());
+        assert!(
+            fixture
+                .run_line("GET receipt")
+                .ends_with(format!("{stored}\r\n").as_bytes())
+        );
+        assert_eq!(fixture.run_line(line), b"*1\r\n$3\r\nnan\r\n");
+    }
+}

@@ -514,7 +514,7 @@ fn emit_hash_fields(
 fn hash_field_arguments<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     let (first, step, count) = match spec.name {
         "hset" | "hmset" => (2, 2, usize::MAX),
-        "hdel" => (2, 1, usize::MAX),
+        "hdel" | "__hevict" => (2, 1, usize::MAX),
         "hsetnx" | "hincrby" | "hincrbyfloat" => (2, 1, 1),
         name => {
             let word = (2..args.len()).find(|at| args.is(*at, "fields"));

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::sync::{LazyLock, MutexGuard};
 
 use crate::base::sync::Mutex;
+use crate::catalog::Catalog;
 use crate::data::value::ByteReader;
 
 use super::context::Renames;
@@ -90,16 +91,28 @@ impl<'a> Renames<'a> {
     #[inline]
     pub fn local() -> Renames<'static> {
         static LOCAL: LazyLock<Vec<u8>> = LazyLock::new(|| encode(&lock_command_names()));
-        Renames(&LOCAL)
+        Renames(&LOCAL, None)
     }
 
     /// Those that apply to the scripts of the command at the start of `bytes`: the logged ones, else the local ones.
     #[inline]
     pub fn of_command(bytes: &'a [u8], header: MutationHeader) -> Renames<'a> {
         match mutation::trailer(bytes, header, Trailer::Renames) {
-            Some(logged) => Renames(logged),
+            Some(logged) => Renames(logged, None),
             None => Renames::local(),
         }
+    }
+
+    /// Hides the custom commands that some member lacks, so that a script sees the same commands on every replica.
+    #[inline]
+    pub(super) fn deployed_in(self, catalog: &'a Catalog) -> Renames<'a> {
+        Renames(self.0, Some(catalog))
+    }
+
+    #[inline]
+    fn is_hidden(self, spec: &Spec) -> bool {
+        spec.is_custom()
+            && (self.1).is_some_and(|catalog| !catalog.is_command_deployed(spec.name.as_bytes()))
     }
 
     pub fn as_bytes(self) -> &'a [u8] {
@@ -118,9 +131,14 @@ impl<'a> Renames<'a> {
     #[inline]
     pub(super) fn find(self, name: &[u8]) -> Option<&'static Spec> {
         let mut original = by_original_name(name);
+        if let Some(custom) = original.filter(|spec| self.is_hidden(spec)) {
+            // The built-in command that it shadows, if any.
+            original = (CLIENT_COMMANDS.iter().copied())
+                .find(|spec| spec.name == custom.name && !spec.is_custom());
+        }
         for (id, new_name) in self.iter() {
             if !name.is_empty() && new_name.eq_ignore_ascii_case(name) {
-                return by_id(id);
+                return by_id(id).filter(|spec| !self.is_hidden(spec));
             }
             original = original.filter(|spec| spec.id != id);
         }
@@ -131,9 +149,10 @@ impl<'a> Renames<'a> {
     pub(super) fn commands(self) -> impl Iterator<Item = &'static Spec> {
         let all = CLIENT_COMMANDS.iter().copied();
         all.filter(move |spec| {
-            !self
-                .iter()
-                .any(|(id, name)| id == spec.id && name.is_empty())
+            !self.is_hidden(spec)
+                && !self
+                    .iter()
+                    .any(|(id, name)| id == spec.id && name.is_empty())
         })
     }
 
@@ -178,7 +197,7 @@ mod tests {
     fn encoded_renames_resolve_names_as_their_node_does() {
         assert!(encode_renames(&[("get", "x"), ("x", "get")]).is_empty());
         let bytes = encode_renames(&[("keys", ""), ("config", "Secret")]);
-        let renames = Renames(&bytes);
+        let renames = Renames(&bytes, None);
         let find = |renames: Renames<'_>, name: &str| Some(renames.find(name.as_bytes())?.name);
         assert_eq!(
             ["KEYS", "", "config", "SECRET", "Get", "__exec"].map(|name| find(renames, name)),
@@ -187,8 +206,8 @@ mod tests {
         assert_eq!(renames.commands().count(), CLIENT_COMMANDS.len() - 1);
         assert!(!renames.reuse_a_name());
         let bytes = encode_renames(&[("get", ""), ("keys", "get")]);
-        assert_eq!(find(Renames(&bytes), "get"), Some("keys"));
-        assert!(Renames(&bytes).reuse_a_name());
+        assert_eq!(find(Renames(&bytes, None), "get"), Some("keys"));
+        assert!(Renames(&bytes, None).reuse_a_name());
     }
 
     #[test]

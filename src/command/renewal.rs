@@ -27,7 +27,7 @@ enum Renews {
 }
 
 /// The commands that overwrite or remove their keys unread.
-const IGNORING_EXPIRY: [&str; 5] = ["__evict", "__expire", "mset", "psetex", "setex"];
+const IGNORING_EXPIRY: [&str; 6] = ["__evict", "__expire", "__hevict", "mset", "psetex", "setex"];
 
 /// The string commands that keep their key's expiry, or delete the key.
 const NEVER_RENEWING: [&str; 10] = [
@@ -125,6 +125,6 @@ pub fn observes_expiry(spec: &Spec) -> bool {
     !matches!(spec.route, Route::ReadAll(_))
         || matches!(
             spec.name,
-            "keys" | "scan" | "randomkey" | "__scan" | "__randomkey"
+            "keys" | "scan" | "randomkey" | "__keys" | "__scan" | "__randomkey"
         )
 }

@@ -35,7 +35,7 @@ pub const SOURCE_BATCH_ID: u16 = 794;
 const REPLICAOF_ID: u16 = 790;
 const SLAVEOF_ID: u16 = 791;
 
-/// A `REPLICAOF` that would replace keys, or end a full sync halfway, must be repeated within this time to confirm it.
+/// A `REPLICAOF` that would replace keys, or end a full sync or a transaction halfway, must be repeated within this time.
 const CONFIRM_WINDOW_MS: u64 = 60_000;
 
 /// The host and port under which an unconfirmed `REPLICAOF NO ONE` is recorded. No source has port 0.
@@ -182,6 +182,8 @@ pub(super) fn run(
 
 fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
     let source = context.latest_catalog().source().cloned();
+    let is_in_transaction =
+        { source.as_ref() }.is_some_and(|source| source.position.is_in_transaction);
     let is_incomplete = context.supports(Feature::GuardedFullSync)
         && source
             .as_ref()
@@ -194,9 +196,16 @@ fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> 
                 key_count(context)
             )));
         }
+        if is_in_transaction && !confirm(context, NO_ONE)? {
+            return Err(Error::from_static(
+                "ERR a large transaction of the source is unfinished: repeat the command within a minute to serve \
+                 a part of it",
+            ));
+        }
         if let Some(source) = source.filter(|source| source.is_active()) {
             let position = SourcePosition {
                 phase: SourcePhase::Detached,
+                is_in_transaction: false,
                 ..source.position
             };
             context.change_catalog(CatalogChange::set_source_position(&position))?;
@@ -222,7 +231,7 @@ fn run_replicaof(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> 
         )));
     }
     // This command's log position (`context.version`) is unique, so it serves as the id of the replication session.
-    context.change_catalog(match is_incomplete {
+    context.change_catalog(match is_incomplete || is_in_transaction {
         true => CatalogChange::replace_source(host, port, context.version),
         false => CatalogChange::set_source(host, port, context.version),
     })?;
@@ -302,7 +311,10 @@ fn apply_batch(
         }
         // Drop writes to an eventually consistent database. Such a database is not updated from the Raft log, so
         // clients would never see the keys.
-        let uses_selected_db = || !spec.is_publish_command() && !is_db_independent(spec);
+        let uses_selected_db = || match spec.is_custom() {
+            true => spec.has_keys() || context.supports(Feature::EventualCustomCommands),
+            false => !spec.is_publish_command() && !is_db_independent(spec),
+        };
         if counts_dropped
             && context.latest_catalog().is_eventually_consistent(db.into())
             && uses_selected_db()

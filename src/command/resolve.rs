@@ -6,7 +6,7 @@ use super::context::Renames;
 use super::missing::unsupported_error_suffix;
 use super::secret;
 use super::spec::Spec;
-use super::table::{by_name, table};
+use super::table::{by_name, by_original_name, table};
 
 /// An error message quotes at most this many bytes of the command name, and as many of its arguments, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -60,10 +60,9 @@ fn subcommand(container: &'static Spec, args: Args<'_>) -> Result<&'static Spec,
 }
 
 fn find_subcommand(container: &'static Spec, word: &[u8]) -> Option<&'static Spec> {
-    container
-        .subcommands
-        .iter()
-        .find(|spec| subcommand_name(spec).as_bytes().eq_ignore_ascii_case(word))
+    let prefix_length = container.name.len() + "|".len();
+    let is_named = |spec: &&Spec| spec.name.as_bytes()[prefix_length..].eq_ignore_ascii_case(word);
+    container.subcommands.iter().find(is_named)
 }
 
 /// Looks up a command by the name that `COMMAND INFO` shows, such as `get` or `config|get`, ignoring case.
@@ -78,9 +77,11 @@ pub(super) fn by_full_name_under(name: &[u8], renames: Renames<'_>) -> Option<&'
     }
 }
 
-/// Resolves a request that the node itself issues, ignoring `rename-command`. O(number of commands).
+/// Resolves a request that the node itself issues, ignoring `rename-command` and the custom commands that shadow
+/// built-in ones.
 pub fn resolve_by_original_name(args: Args<'_>) -> Option<&'static Spec> {
-    let spec = *table().iter().find(|spec| args.is(0, spec.name))?;
+    let built_in = by_original_name(args.get(0)).filter(|spec| !spec.is_custom());
+    let spec = built_in.or_else(|| table().iter().copied().find(|spec| args.is(0, spec.name)))?;
     match spec.subcommands.is_empty() {
         true => Some(spec),
         false => find_subcommand(spec, args.try_get(1)?),
@@ -94,11 +95,6 @@ pub fn resolve_by_original_name(args: Args<'_>) -> Option<&'static Spec> {
 pub fn built_in_command(name: &str) -> &'static Spec {
     let found = table().iter().find(|spec| spec.name == name);
     found.expect("the name of a built-in command")
-}
-
-/// A subcommand's name without the container command: `get` for `config|get`.
-fn subcommand_name(spec: &Spec) -> &'static str {
-    spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub)
 }
 
 /// The error for a Redis command that quorate lacks.

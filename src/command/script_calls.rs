@@ -14,7 +14,7 @@ use crate::net::resp::{Args, Error, OwnedArgs, Protocol, Reply, parse_int};
 
 use super::access::takes_value_for_get_option;
 use super::context::Context;
-use super::eventual::eventual_db_error;
+use super::eventual::{STATE_UNSUPPORTED, eventual_db_error, rejection_error};
 use super::families::keys::reads_access_clock;
 use super::families::pubsub::Fanout;
 use super::introspect::command_under;
@@ -312,6 +312,10 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         if is_eventually_consistent && let Some(error) = eventual_db_error(spec, args) {
             return Err(self.at_limit(error));
         }
+        // A script that was logged just before its database became eventual runs on the hidden, replicated one.
+        if is_eventually_consistent && spec.is_custom() && !self.context.script_mode.is_unlogged {
+            return Err(self.at_limit(rejection_error(spec, args)));
+        }
         if !self.allows_denyoom && spec.flags.has(Flags::DENYOOM) {
             return Err(Error::OUT_OF_MEMORY);
         }
@@ -391,10 +395,22 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
         }
     }
 
+    /// Whether every replica has this custom command.
+    pub fn is_deployed(&self, spec: &Spec) -> bool {
+        self.context
+            .catalog
+            .is_command_deployed(spec.name.as_bytes())
+    }
+
     /// Resolves a script's command among those available at the current cluster version.
     fn resolve_command(&self, args: Args<'_>) -> Result<&'static Spec, Error> {
-        let is_known = |spec: &Spec| self.context.catalog.version() >= spec.version;
-        let renames = self.context.renames;
+        let catalog = self.context.catalog;
+        let has_effect = !self.is_read_only || self.context.is_reply_stored;
+        if has_effect && !self.context.script_mode.is_unlogged {
+            super::custom::stop_if_unregistered(catalog, args.try_get(0).unwrap_or_default());
+        }
+        let is_known = |spec: &Spec| catalog.version() >= spec.version;
+        let renames = self.context.renames.deployed_in(catalog);
         match resolve_with(args, |name| renames.find(name)) {
             Ok(spec) if is_known(spec) => Ok(spec),
             Err(error)
@@ -434,6 +450,9 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             return Err(Error::from_static(
                 "NOPERM No permissions to access a key that the command uses",
             ));
+        }
+        if self.context.script_mode.is_unlogged {
+            return Err(STATE_UNSUPPORTED);
         }
         if writes {
             self.check_writable()?;
@@ -540,6 +559,10 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
             }
             AllowedKeys::Slots(_) if is_partitioned => format!(
                 "ERR Script attempted to access {subject} outside the slot of its declared keys"
+            ),
+            _ if self.context.script_mode.is_unlogged => format!(
+                "ERR Script attempted to access {subject} that it does not declare: in an eventual database, all keys \
+                 must be declared"
             ),
             _ => format!(
                 "ERR Script attempted to access {subject} that it does not declare: {advice} numkeys, or set \
@@ -655,7 +678,12 @@ impl<'s, 'c> ScriptCallHandler<'s, 'c> {
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
             name if name == "command" || name.starts_with("command|") => {
-                command_under(args, self.context.catalog.version(), self.context.renames)?
+                let catalog = self.context.catalog;
+                command_under(
+                    args,
+                    catalog.version(),
+                    self.context.renames.deployed_in(catalog),
+                )?
             }
             _ if !self.context.supports(Feature::ScriptExtensions) => {
                 return Err(NOT_ALLOWED_IN_SCRIPT);

@@ -120,22 +120,12 @@ pub(super) fn apply_rules<'r>(
     }
 }
 
-/// Validates `ACL SETUSER` rules against this node's view of the user. Returns the rules in the form that goes into the
-/// Raft log.
+/// Validates `ACL SETUSER` rules against this node's view of the user. Returns the user as the catalog will store it, and
+/// the rules in the form that goes into the Raft log.
 ///
 /// # Errors
 /// Redis' message for the first invalid rule.
-pub fn validate_setuser_rules(
-    existing: Option<&User>,
-    name: &[u8],
-    rules: &[Vec<u8>],
-    options: &RuleOptions,
-) -> Result<Vec<Vec<u8>>, Error> {
-    validate_user(existing, name, rules, options).map(|(_, rules)| rules)
-}
-
-/// Validates rules. Returns the user as the catalog will store it, and the rules for the log entry.
-fn validate_user(
+pub fn validate_user(
     existing: Option<&User>,
     name: &[u8],
     rules: &[Vec<u8>],

@@ -95,7 +95,7 @@ fn accepted_users_round_trip_through_acl_and_config_files() {
 /// Validates `rules` as `ACL SETUSER` does. Returns them as they would enter the Raft log, joined by commas.
 fn logged_rules(rules: &[&str]) -> Result<String, String> {
     let rules: Vec<Vec<u8>> = rules.iter().map(|rule| Vec::from(*rule)).collect();
-    let logged = validate_setuser_rules(None, b"u", &rules, &LOCAL_RULE_OPTIONS)
+    let (_, logged) = validate_user(None, b"u", &rules, &LOCAL_RULE_OPTIONS)
         .map_err(|error| error.0.into_owned())?;
     Ok(String::from_utf8(logged.join(&b',')).unwrap())
 }

@@ -37,6 +37,8 @@ pub struct RaftStatus {
 /// The node status that is broadcast to every core.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
+    /// 0 until the Raft core has first reported.
+    pub node_id: u64,
     pub raft: RaftStatus,
     pub degraded: Degradation,
     /// On a follower: the leader's client address.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::config::Config;
-use crate::base::error::DIVERGED_MESSAGE;
+use crate::base::error::{DIVERGED_MESSAGE, REMOVED_MESSAGE};
 use crate::base::metrics::Counters;
 use crate::base::slot_set::SlotSet;
 use crate::catalog::Catalog;
@@ -43,6 +43,9 @@ pub trait CheckpointProvider {
 
     /// Whether this node's data differs from the majority's.
     fn is_quarantined(&self) -> bool;
+
+    /// Whether this node was removed from its cluster, and so gets no more writes.
+    fn is_removed(&self) -> bool;
 
     /// 0 until it is known.
     fn cluster_id(&self) -> u64;
@@ -186,6 +189,9 @@ impl Primary {
             }
             SyncKind::Stream(_) if source.is_quarantined() => {
                 return Err(Error::new(format!("ERR {DIVERGED_MESSAGE}")));
+            }
+            SyncKind::Stream(_) if source.is_removed() => {
+                return Err(Error::new(format!("ERR {REMOVED_MESSAGE}")));
             }
             SyncKind::Stream(request) => {
                 let replicas = self.replicas.as_ref().filter(|_| !source.is_witness());

@@ -76,7 +76,7 @@ pub use cross::{WakeRegistration, cross_thread};
 pub use detached::cancel_spawned;
 pub use discard::{defer_to_cores, discard, is_discarding, lower_priority};
 pub use executor::{sleep, spawn, spawn_uncancellable, yield_now};
-pub use failpoint::failpoint;
+pub use failpoint::{failpoint, lowered_limit, stall_point};
 pub use park::{Doorbell, Parker};
 pub use ring::{Completion, Ring};
 pub use rlimits::{descriptor_budget, raise_descriptor_limit, raise_soft_limits};

@@ -366,6 +366,7 @@ impl<'d> Command<'d> {
             is_legacy: self.is_legacy,
             is_origin: self.caller.is_some_and(|caller| !caller.is_shadow()),
             is_no_touch: self.header.is_no_touch(),
+            is_map_write: self.header.is_map_write(),
             script_mode: ScriptMode {
                 is_provisional: self.header.is_provisional(),
                 // The reply to a shadow caller may reach the client, who then sends a provisional script again.

@@ -440,6 +440,7 @@ impl Shard {
             is_legacy: false,
             is_origin: true,
             is_no_touch: false,
+            is_map_write: false,
             script_mode: Default::default(),
             in_script: false,
             may_caller_write: false,
@@ -521,12 +522,10 @@ impl Shard {
             );
         }
         if let Some((header, spec)) = found
-            && let Some(name) = custom::unregistered_name(spec, header, bytes, &mut self.spans)
+            && let Some(name) =
+                custom::unregistered_name(&self.catalog, spec, header, bytes, &mut self.spans)
         {
-            self.fatal_error = Some(format!(
-                "the log contains the custom command '{name}', which this application has not registered: \
-                 register it, or run the application that does"
-            ));
+            self.fatal_error = Some(custom::unregistered_message(&name));
             return None;
         }
         found

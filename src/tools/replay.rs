@@ -155,6 +155,7 @@ impl Replay {
             is_legacy: false,
             is_origin: false,
             is_no_touch: false,
+            is_map_write: false,
             script_mode: Default::default(),
             in_script: false,
             may_caller_write: false,

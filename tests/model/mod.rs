@@ -122,9 +122,12 @@ impl Operation {
         self.reply.error_code() == Some("NOPERM")
     }
 
-    /// The name of the first command.
+    /// The name of the first command. The script that calls `GETSET` counts as that.
     fn name(&self) -> &str {
-        self.lines[0].split(' ').next().unwrap_or_default()
+        match self.lines[0].contains(workload::GETSET_SCRIPT) {
+            true => "GETSET",
+            false => self.lines[0].split(' ').next().unwrap_or_default(),
+        }
     }
 }
 

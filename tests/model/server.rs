@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::workload::{FAILING_SCRIPT, READ_SCRIPT, STOPPED_SCRIPT, SWAP_SCRIPT};
+use super::workload::{FAILING_SCRIPT, GETSET_SCRIPT, READ_SCRIPT, STOPPED_SCRIPT, SWAP_SCRIPT};
 use super::{History, Operation, Reply};
 
 /// How far the cluster's time may drift from the clients' clock.
@@ -131,7 +131,7 @@ impl<'h> Server<'h> {
         Some(match *words {
             ["GET", key] | ["EVAL_RO", READ_SCRIPT, "1", key] => self.get(key),
             ["MGET", ref keys @ ..] => Reply::Array(keys.iter().map(|key| self.get(key)).collect()),
-            ["GETSET", ..]
+            ["GETSET", ..] | ["EVAL", GETSET_SCRIPT, ..]
                 if self.denies_getset
                     || operation.is_denied() && !history.has_serial_permissions =>
             {
@@ -139,7 +139,9 @@ impl<'h> Server<'h> {
             }
             ["SET", key, value, "GET"]
             | ["GETSET", key, value]
-            | ["EVAL", SWAP_SCRIPT, "1", key, value] => self.set(key, Some((value, None))),
+            | ["EVAL", SWAP_SCRIPT | GETSET_SCRIPT, "1", key, value] => {
+                self.set(key, Some((value, None)))
+            }
             ["EVAL", STOPPED_SCRIPT, ..] => Reply::Error("ERR".into()),
             ["EVAL", FAILING_SCRIPT, "1", key, value] => {
                 self.set(key, Some((value, None)));

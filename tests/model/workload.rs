@@ -18,6 +18,9 @@ pub const STOPPED_SCRIPT: &str = "redis.call('set',KEYS[1],ARGV[1])redis.call('i
 /// It returns its own error, so its write stays.
 pub const FAILING_SCRIPT: &str =
     "redis.call('set',KEYS[1],ARGV[1])return{err='OWN'..string.char(32)..'error'}";
+/// `GETSET`, with the permissions that a script's calls get.
+pub const GETSET_SCRIPT: &str = "return(redis.acl_check_cmd('getset',KEYS[1],'')\
+    and{redis.call('getset',KEYS[1],ARGV[1])}or{{err='NOPERM'..string.char(32)..'getset'}})[1]";
 
 // `@` stands for a key, `&` for a list, `#` for a new value and `%` for a short TTL.
 const READS: [&str; 8] = [
@@ -192,7 +195,9 @@ impl<R: FnMut(u64) -> u64> Generator<R> {
             (Mix::Everything, 25) | (Mix::Users, 0..15) => {
                 &["ACL SETUSER user -getset", "ACL SETUSER user +getset"]
             }
-            (Mix::Everything, 26..30) | (Mix::Users, 15..85) if is_restricted => &["GETSET @ #"],
+            (Mix::Everything, 26..30) | (Mix::Users, 15..85) if is_restricted => {
+                &["GETSET @ #", "GETSET @ #", "EVAL getset 1 @ #"]
+            }
             (Mix::Everything, 30..65) => &WRITES,
             (Mix::Everything | Mix::Users, _) => &READS,
             (Mix::Order, _) if is_writer => &WRITES[..3],
@@ -236,6 +241,7 @@ impl<R: FnMut(u64) -> u64> Generator<R> {
             "user" => self.workload.name.clone(),
             "read" => READ_SCRIPT.into(),
             "swap" => SWAP_SCRIPT.into(),
+            "getset" => GETSET_SCRIPT.into(),
             "stopped" => STOPPED_SCRIPT.into(),
             "failing" => FAILING_SCRIPT.into(),
             _ => word.into(),

@@ -1,19 +1,21 @@
 //! Eventually consistent databases under faults: writes on all sides of network partitions, a clock that is an hour off
-//! and jumps, nodes that are unreachable for longer than tombstones are retained, and nodes whose disks are wiped.
+//! and jumps, nodes that are unreachable for many rounds of anti-entropy, nodes whose disks are wiped, and
+//! rolling restarts. Meanwhile sessions are renewed on one node, and expire on those that it cannot reach.
 //!
 //! Once all faults are healed, the nodes must converge: each key has its last write, each counter the sum of all
-//! acknowledged `INCR`s, and no deleted key reappears.
+//! acknowledged `INCR`s, each renewed session exists, and no deleted key reappears.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use futures::channel::oneshot;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
 
 use crate::cluster::{Cluster, Cores, Machine};
-use crate::nemesis::{isolate, reset_all_links, sleep_random_ms};
+use crate::nemesis::{isolate, reset_all_links, sleep_random_ms, spawn_on_node};
 use crate::reply::Reply;
 use crate::run::Plan;
 
@@ -42,6 +44,8 @@ struct Oracle {
     acked_sets: RefCell<BTreeMap<String, Vec<AckedWrite>>>,
     counter_sums: RefCell<BTreeMap<String, i64>>,
     deleted_keys: RefCell<Vec<String>>,
+    /// Keys that only one node writes, with their values.
+    owned_keys: RefCell<BTreeMap<String, Reply>>,
     last_value: Cell<u64>,
 }
 
@@ -106,6 +110,55 @@ impl Oracle {
         }
     }
 
+    /// Runs a command on a key that only `machine` writes, and records the result.
+    async fn write_owned(
+        &self,
+        machine: &Rc<Machine>,
+        key: &str,
+        request: &str,
+    ) -> Result<(), String> {
+        send_with_retries(machine, &request.replace('#', key)).await?;
+        let value = send_with_retries(machine, &format!("GET {key}")).await?;
+        self.owned_keys.borrow_mut().insert(key.into(), value);
+        Ok(())
+    }
+
+    /// Gives each node a session and two counters that expire soon, and returns once they have spread.
+    async fn start_sessions(&self, cluster: &Cluster) -> Result<(), String> {
+        for machine in &cluster.machines {
+            let number = machine.number;
+            for (key, request) in [
+                ("session", "SET # ada"),
+                ("visits", "INCR #"),
+                ("limit", "INCR #"),
+            ] {
+                self.write_owned(machine, &format!("{key}{number}"), request)
+                    .await?;
+                send(machine, &format!("PEXPIRE {key}{number} 900")).await?;
+            }
+        }
+        rt::sleep(Duration::from_millis(400)).await;
+        Ok(())
+    }
+
+    /// Renews a node's session and one of its counters, and starts the other one again after its expiry.
+    async fn renew_sessions(&self, machines: &[Rc<Machine>]) -> Result<(), String> {
+        for machine in machines {
+            for key in ["session", "visits"] {
+                let key = format!("{key}{}", machine.number);
+                self.write_owned(machine, &key, "EXPIRE # 86400").await?;
+            }
+        }
+        rt::sleep(Duration::from_secs(1)).await;
+        for machine in machines {
+            for key in ["visits", "limit"] {
+                let key = format!("{key}{}", machine.number);
+                self.write_owned(machine, &key, "INCR #").await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until all nodes agree, and returns the value of each key.
     async fn await_agreement(
         &self,
@@ -114,6 +167,7 @@ impl Oracle {
         let keys = (0..KEYS_PER_KIND).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
         let keys: Vec<String> = keys
             .chain(self.deleted_keys.borrow().iter().cloned())
+            .chain(self.owned_keys.borrow().keys().cloned())
             .collect();
         let (started, mut all, mut since) = (Instant::now(), Vec::new(), Instant::now());
         while started.elapsed() < CONVERGE_TIMEOUT {
@@ -142,6 +196,14 @@ impl Oracle {
             if found[key] != Reply::Nil {
                 return Err(format!(
                     "{key} was deleted, but reappeared: {:?}",
+                    found[key]
+                ));
+            }
+        }
+        for (key, value) in self.owned_keys.borrow().iter() {
+            if found[key] != *value {
+                return Err(format!(
+                    "{key} is {:?}, but its writer saw {value:?}",
                     found[key]
                 ));
             }
@@ -177,10 +239,75 @@ impl Oracle {
 enum RoundFault {
     /// The network is partitioned, and all nodes keep accepting writes.
     Partition,
-    /// One node is unreachable for longer than tombstones are retained.
+    /// One node is unreachable for many rounds of anti-entropy.
     LongOutage,
     /// One node is killed, and may lose its disk.
     Crash,
+    /// Each node in turn increments a counter, stops at once, and starts again.
+    RollingRestart,
+    /// The database is flushed while one node is cut off and keeps writing. Eviction deletes keys in the same way.
+    Flush,
+}
+
+async fn restart_one_by_one(cluster: &Rc<Cluster>, oracle: &Oracle) -> Result<(), String> {
+    for machine in &cluster.machines {
+        send_with_retries(machine, "INCR count0").await?;
+        *oracle
+            .counter_sums
+            .borrow_mut()
+            .entry("count0".into())
+            .or_default() += 1;
+        let (done, is_done) = oneshot::channel();
+        spawn_on_node(machine, |running| async move {
+            running.finish_eventual_sync().await;
+            let _ = done.send(());
+        });
+        is_done.await.map_err(|_| "the node is down")?;
+        cluster.kill(machine);
+        cluster.start(machine);
+        send_with_retries(machine, "GET nothing").await?;
+    }
+    Ok(())
+}
+
+/// Injects `fault` at `victim`, or anywhere if it is a partition. Returns the nodes whose writes must survive.
+async fn inject(
+    cluster: &Rc<Cluster>,
+    oracle: &Oracle,
+    (fault, victim): (RoundFault, &Rc<Machine>),
+) -> Result<Vec<Rc<Machine>>, String> {
+    if fault == RoundFault::RollingRestart {
+        restart_one_by_one(cluster, oracle).await?;
+        return Ok(cluster.machines.to_vec());
+    }
+    oracle.start_sessions(cluster).await?;
+    if fault == RoundFault::Flush {
+        isolate(cluster, victim.number);
+        send(cluster.machine(1 + victim.number % 3), "FLUSHDB").await?;
+        oracle.acked_sets.take();
+        oracle.counter_sums.take();
+        (oracle.owned_keys.borrow_mut().values_mut()).for_each(|value| *value = Reply::Nil);
+        rt::sleep(Duration::from_millis(CLOCK_ERROR_MS)).await;
+        return Ok(cluster.machines.to_vec());
+    }
+    match fault {
+        RoundFault::Crash if sim::below(2) == 0 => cluster.wipe(victim),
+        RoundFault::Crash => cluster.kill(victim),
+        RoundFault::Partition if sim::below(3) == 0 => {
+            (1..=3).for_each(|one| isolate(cluster, one))
+        }
+        _ => isolate(cluster, victim.number),
+    }
+    let mut writers = cluster.machines.to_vec();
+    if fault != RoundFault::Partition {
+        writers.retain(|machine| machine.number != victim.number);
+        for key in ["session", "visits", "limit"] {
+            let key = format!("{key}{}", victim.number);
+            oracle.owned_keys.borrow_mut().insert(key, Reply::Nil);
+        }
+    }
+    oracle.renew_sessions(&writers).await?;
+    Ok(writers)
 }
 
 async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), String> {
@@ -225,20 +352,9 @@ async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), Stri
         // Waits until all increments have replicated, so that a crash loses none.
         oracle.await_agreement(&cluster).await?;
         let victim = cluster.random_machine().clone();
-        match round {
-            RoundFault::Crash if sim::below(2) == 0 => cluster.wipe(&victim),
-            RoundFault::Crash => cluster.kill(&victim),
-            RoundFault::Partition if sim::below(3) == 0 => {
-                (1..=3).for_each(|one| isolate(&cluster, one))
-            }
-            _ => isolate(&cluster, victim.number),
-        }
         let stop = Rc::new(Cell::new(false));
-        for machine in &cluster.machines {
-            if machine.number != victim.number || *round == RoundFault::Partition {
-                let writing = oracle.clone().run_writer(machine.clone(), stop.clone());
-                rt::spawn(writing);
-            }
+        for machine in inject(&cluster, &oracle, (*round, &victim)).await? {
+            rt::spawn(oracle.clone().run_writer(machine, stop.clone()));
         }
         let others = cluster
             .machines
@@ -293,6 +409,8 @@ fn eventually_consistent_databases_converge_under_faults() {
                 RoundFault::Partition,
                 RoundFault::LongOutage,
                 RoundFault::Crash,
+                RoundFault::RollingRestart,
+                RoundFault::Flush,
                 RoundFault::Partition,
             ],
             None,

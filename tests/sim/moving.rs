@@ -208,6 +208,12 @@ async fn move_slots(cluster: &Cluster, slots: SlotRange, target: u16, mut aborts
             sleep_random_ms(50, 300).await;
             // A full target may have too little to evict.
             if is_full && sim::below(4) == 0 {
+                // The run ends only after a move, so do as the error advises, and move fewer slots.
+                if cluster.move_counts.get().completed == 0 && slots.count() > 1 {
+                    let end = slots.start.midpoint(slots.end);
+                    let half = SlotRange { end, ..slots };
+                    Box::pin(move_slots(cluster, half, target, aborts_first)).await;
+                }
                 return;
             }
         } else if std::mem::take(&mut aborts_first) {

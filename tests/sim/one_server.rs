@@ -513,6 +513,15 @@ fn the_model_detects_a_revoked_permission_that_a_follower_still_grants() {
 }
 
 #[test]
+fn the_model_detects_a_script_that_gets_changed_permissions_early() {
+    expect_bug_detected(
+        Bug::SkipRevocationLock,
+        Deployment::LaggingFollower,
+        &[Mix::Users; 8],
+    );
+}
+
+#[test]
 fn the_model_detects_nodes_that_disagree_about_a_permission() {
     expect_bug_detected(
         Bug::ApplyUnsettledUsers,

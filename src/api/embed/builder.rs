@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use crossbeam::channel::bounded;
+use futures::channel::oneshot;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::{Config, Consistency, Durability};
@@ -14,6 +15,7 @@ use crate::server::assembly::Parts;
 use crate::server::assembly::placement;
 use crate::server::socket::Listening;
 
+use super::directory::BusyDirectory;
 use super::node::{Node, start};
 
 /// Starts a service for a node that has just started.
@@ -138,14 +140,44 @@ impl Builder {
     /// Starts the node, and waits until its event-loop threads are running, its Raft log is open and it listens for
     /// peers. Commands can be sent immediately, but may wait until the node is [ready](Node::ready).
     ///
+    /// If a node of this process is stopping in the same directory, this first waits for its end.
+    ///
     /// The node only spawns threads and installs no signal handlers. It logs to `tracing`, but installs no subscriber.
     ///
     /// # Errors
     /// Returns [`Fatal`] if a setting is invalid, the directory is in use, corrupt or not writable, the peer port is
     /// taken, or the kernel does not support or allow the configured `io-backend`. Nothing is left running.
     pub fn start(self) -> Result<Node, Fatal> {
+        self.start_then(|result| result)
+    }
+
+    /// Like [`Builder::start`], without blocking the thread. It works on any executor.
+    ///
+    /// # Errors
+    /// The same as for [`Builder::start`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the node stops as soon as it has started.
+    pub async fn start_async(self) -> Result<Node, Fatal> {
+        let (sender, outcome) = oneshot::channel();
+        let start = move || self.start_then(|result| drop(sender.send(result)));
+        rt::spawn_thread("node-start", start).map_err(spawn_error)?;
+        outcome.await.map_err(|_| startup_panic_error())?
+    }
+
+    /// Starts the node and passes it to `deliver`. If that drops it, no other node starts in its directory in between.
+    fn start_then<R>(self, deliver: impl FnOnce(Result<Node, Fatal>) -> R) -> R {
         let bind_http = self.bind_http;
-        let config = self.into_config()?;
+        match self.into_config() {
+            Ok(config) => {
+                let _busy = BusyDirectory::for_start(config.dir());
+                deliver(Builder::start_configured(config, bind_http))
+            }
+            Err(error) => deliver(Err(error)),
+        }
+    }
+
+    fn start_configured(config: Config, bind_http: Option<BindHttp>) -> Result<Node, Fatal> {
         let start_http = bind_http.map_or(Ok(None), |bind| bind(&config))?;
         let (layout, cpus) = placement::of_embedded(&config);
         for notice in config.notices() {
@@ -241,8 +273,14 @@ fn start_supervised(parts: Parts) -> Result<Node, Fatal> {
         }
         Err(error) => drop(started.send(Err(error))),
     };
-    rt::spawn_thread("node", supervisor)
-        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error))))?;
-    let died = || Fatal::Setup("the node's startup thread panicked".into());
-    outcome.recv().map_err(|_| died())?
+    rt::spawn_thread("node", supervisor).map_err(spawn_error)?;
+    outcome.recv().map_err(|_| startup_panic_error())?
+}
+
+fn spawn_error(error: std::io::Error) -> Fatal {
+    Fatal::Setup(format!("cannot start: {error}{}", os_error_hint(&error)))
+}
+
+fn startup_panic_error() -> Fatal {
+    Fatal::Setup("the node's startup thread panicked".into())
 }

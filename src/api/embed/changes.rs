@@ -5,12 +5,18 @@ use std::fmt;
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
+use futures::stream::{self, Stream};
+
 use crate::base::sync::block_on;
 use crate::features::changes::{ChangeSet, Consumer, Gone};
+use crate::server::inprocess::Error;
+
+use super::pending::Pending;
 
 /// A feed of key changes in Raft log order, created by [`Node::changes`](super::Node::changes). Use it as a blocking
-/// iterator, or await [`Changes::next_set`]. The feed ends when the node stops. It also ends, after a gap, when the
-/// node is quarantined because its data differs from the majority's. Continue on another node then.
+/// iterator, await [`Changes::next_set`], or turn it into a [stream](Changes::into_stream). The feed ends when the node
+/// stops. It also ends, after a gap, when the node is quarantined because its data differs from the majority's, and
+/// without a gap when the node is removed from its cluster. Continue on another node then.
 ///
 /// Each item holds the changes made by the log entry at one index. A consumer that stores that index with its results
 /// can resume after it, even after a restart or on another node: indexes are the same on all nodes.
@@ -55,14 +61,17 @@ use crate::features::changes::{ChangeSet, Consumer, Gone};
 /// surviving node after the quorum is lost) is reported as [`Gone`] if the cluster version is 3 or later.
 pub struct Changes {
     consumer: Consumer,
-    buffered_sets: VecDeque<ChangeSet>,
+    buffered: VecDeque<Result<ChangeSet, Gone>>,
+    /// See [`Changes::resume_index`]. `None` until a feed that starts now has its first response.
+    position: Option<u64>,
 }
 
 impl Changes {
-    pub(super) fn new(consumer: Consumer) -> Changes {
+    pub(super) fn new(consumer: Consumer, from: u64) -> Changes {
         Changes {
             consumer,
-            buffered_sets: VecDeque::new(),
+            buffered: VecDeque::new(),
+            position: (from > 0).then_some(from),
         }
     }
 
@@ -77,20 +86,62 @@ impl Changes {
         poll_fn(|context| self.poll_change_set(context)).await
     }
 
+    /// The change sets as a `Stream`. To resume it later, continue after the index of its last item.
+    pub fn into_stream(mut self) -> impl Stream<Item = Result<ChangeSet, Gone>> + Send + Unpin {
+        stream::poll_fn(move |context| self.poll_change_set(context))
+    }
+
+    /// The index with which [`Node::changes`](super::Node::changes) continues where this feed is, on any node. It is
+    /// known even before the first change.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the node stopped before the feed had started.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses no changes.
+    pub fn resume_index(&mut self) -> Pending<'_, u64> {
+        Pending::new(poll_fn(|context| {
+            if self.position.is_none() {
+                ready!(self.poll_refill(context));
+            }
+            Poll::Ready(self.position.ok_or_else(Error::stopped))
+        }))
+    }
+
     fn poll_change_set(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<ChangeSet, Gone>>> {
         loop {
-            if let Some(set) = self.buffered_sets.pop_front() {
-                return Poll::Ready(Some(Ok(set)));
+            if let Some(item) = self.buffered.pop_front() {
+                self.position = Some(
+                    item.as_ref()
+                        .map_or_else(|gap| gap.first, |set| set.index + 1),
+                );
+                return Poll::Ready(Some(item));
             }
-            match ready!(self.poll_batch(context)) {
-                None => return Poll::Ready(None),
-                Some(Ok(sets)) => self.buffered_sets = sets.into(),
-                Some(Err(gap)) => return Poll::Ready(Some(Err(gap))),
+            if ready!(self.poll_refill(context)).is_none() {
+                return Poll::Ready(None);
             }
         }
+    }
+
+    /// Buffers the next batch. Returns `None` once the feed has ended.
+    fn poll_refill(&mut self, context: &mut Context<'_>) -> Poll<Option<()>> {
+        let Some(batch) = ready!(self.poll_batch(context)) else {
+            return Poll::Ready(None);
+        };
+        let first = match &batch {
+            Ok(sets) => (sets.first().map(|set| set.index))
+                .or(self.consumer.last_index().map(|last| last + 1)),
+            Err(gap) => Some(gap.first),
+        };
+        self.position = self.position.or(first);
+        match batch {
+            Ok(sets) => self.buffered.extend(sets.into_iter().map(Ok)),
+            Err(gap) => self.buffered.push_back(Err(gap)),
+        }
+        Poll::Ready(Some(()))
     }
 
     /// Returns the next batch of change sets. The first batch may be empty.
@@ -99,6 +150,11 @@ impl Changes {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
         self.consumer.poll_next(context)
+    }
+
+    /// The index after which the next batch starts.
+    pub(crate) fn last_batch_index(&self) -> Option<u64> {
+        self.consumer.last_index()
     }
 }
 

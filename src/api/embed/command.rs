@@ -43,8 +43,10 @@ use crate::server::inprocess::{Error, Reply, parse};
 ///
 /// The command must be deterministic: it may depend only on its arguments, the data and [`Replica`]. Use no other clock
 /// or randomness, and keep state only in keys ([`State`](super::State)). Otherwise nodes diverge, which `INFO raft`
-/// reports as `raft_digest_alarm`. All nodes must register the same commands: a node that finds an unknown command in
-/// the log stops with an error. To change a command's behaviour, give the new version another name.
+/// reports as `raft_digest_alarm`. To change a command's behaviour, give the new version another name.
+///
+/// A write command is refused until every member has registered it, so an application can be upgraded one node at a
+/// time. Keep a command registered while the log may hold it: a node that lacks one that has run stops with an error.
 ///
 /// If the command panics, the caller gets an error and its changes are not rolled back. If it hangs or exits the
 /// process, it does so on every node and at every restart, until the setting `skip-scripts-of-entry` is set to the
@@ -61,7 +63,10 @@ pub struct Command {
 
 /// The execution context of a custom command: access to this node's copy of the data, and a deterministic clock and
 /// random number generator.
-pub struct Replica<'r>(pub(super) &'r mut dyn custom::CommandContext);
+pub struct Replica<'r> {
+    pub(super) context: &'r mut dyn custom::CommandContext,
+    pub(super) args: &'r [&'r [u8]],
+}
 
 impl Replica<'_> {
     /// Executes a Redis command from within the custom command. Any command that a script may call is allowed, except
@@ -74,17 +79,17 @@ impl Replica<'_> {
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
         let request = crate::server::inprocess::Request::new(args)?;
-        to_public_reply(&self.0.call(request.args()))
+        to_public_reply(&self.context.call(request.args()))
     }
 
     /// The Unix time in milliseconds at which the leader accepted the command. It never decreases.
     pub fn now_ms(&self) -> u64 {
-        self.0.now_ms()
+        self.context.now_ms()
     }
 
     /// A random number, the same on every node.
     pub fn random(&mut self) -> u64 {
-        self.0.random()
+        self.context.random()
     }
 }
 
@@ -116,8 +121,8 @@ impl Command {
             keys: Keys::None,
             flags,
             summary: "A command of the application.".into(),
-            callback: Box::new(move |replica, args| {
-                run(&mut Replica(replica), args)
+            callback: Box::new(move |context, args| {
+                run(&mut Replica { context, args }, args)
                     .map(Into::into)
                     .map_err(|error| resp::Error::new(error.text()))
             }),

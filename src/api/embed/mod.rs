@@ -9,13 +9,18 @@ mod arguments;
 mod builder;
 mod changes;
 mod command;
+mod decode;
+mod directory;
+mod heap_size;
 pub mod map;
 mod node;
+mod pending;
 mod ready;
 #[cfg(feature = "redis")]
 mod redis_traits;
 mod session;
 mod state;
+mod subscription;
 mod watch;
 
 #[cfg(test)]
@@ -32,9 +37,11 @@ pub use changes::Changes;
 pub use command::{Command, Replica};
 pub use map::Map;
 pub use node::{Node, start};
+pub use pending::Pending;
 pub use ready::Ready;
 pub use session::Session;
 pub use state::State;
+pub use subscription::{Message, Subscription};
 pub use watch::{Event, Watch};
 
 pub use crate::server::assembly::{Ending, Parts, Running, placement};

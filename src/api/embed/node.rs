@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use crate::base::error::{Fatal, Unavailable};
-use crate::base::slot::{shard_of, slot_of};
+use crate::base::error::{ErrorCode, Fatal, REMOVED_MESSAGE, Unavailable};
+use crate::base::slot::{SlotRange, shard_of, slot_of};
 use crate::command::Spec;
 use crate::data::acl::Users;
 use crate::features::changes::group_of_position;
+use crate::net::resp::Args;
 use crate::node::ClusterView;
 use crate::server::assembly::{self, Ending, NodeHandle, Parts, Running};
 use crate::server::inprocess::{Call, CallOrigin, CallQueue, Calls, Error, Request};
@@ -19,6 +20,7 @@ use crate::server::socket::ConnectionEvents;
 
 use super::builder::Builder;
 use super::changes::Changes;
+use super::directory::BusyDirectory;
 use super::ready::Ready;
 use super::session::Session;
 use super::watch::Watch;
@@ -27,7 +29,8 @@ use super::watch::Watch;
 /// member of a cluster.
 ///
 /// A `Node` is a handle that is cheap to clone and usable from any thread. Dropping the last handle and the last
-/// [`Session`] requests a shutdown. Use [`Node::stop`] to also wait for it.
+/// [`Session`] requests a shutdown, and a node that this process then starts in the same directory waits for its end.
+/// To wait for it yourself, such as before the process exits, use [`Node::stop`].
 #[derive(Clone)]
 pub struct Node(
     Arc<NodeHandle>,
@@ -39,8 +42,14 @@ struct Ownership(Arc<NodeHandle>);
 
 impl Drop for Ownership {
     fn drop(&mut self) {
-        self.0.stop();
+        request_stop(&self.0);
     }
+}
+
+fn request_stop(handle: &NodeHandle) {
+    let busy = BusyDirectory::for_stop(&handle.directory);
+    handle.lifecycle.on_exit(Box::new(move || drop(busy)));
+    handle.stop();
 }
 
 /// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts commands
@@ -97,7 +106,11 @@ impl Node {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        let checked = Request::new(args).and_then(|request| {
+        self.new_call(Request::new(args))
+    }
+
+    fn new_call(&self, request: Result<Request, Error>) -> Call {
+        let checked = request.and_then(|mut request| {
             let spec = request.validate(false)?;
             Ok((request, spec))
         });
@@ -115,8 +128,15 @@ impl Node {
     where
         I: IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
     {
-        let calls = commands.into_iter().map(|args| self.execute(args));
-        Calls::new(calls.collect())
+        let (layout, is_partitioned) = (&self.0.layout, self.is_partitioned());
+        let lane_of = |spec: &Spec, args: Args<'_>| match spec.is_single_key() {
+            // The commands of one call wait for each other, and one group's outage must not hold up the rest.
+            _ if is_partitioned => None,
+            _ if layout.shards == 1 => Some(0),
+            true => Some(layout.core_of(shard_of(slot_of(args.get(1)), layout.shards))),
+            false => Some(layout.cores),
+        };
+        Calls::of_commands(commands, lane_of, |request| self.new_call(request))
     }
 
     /// Picks the queue of the core that owns the command's key, so that a read needs no cross-core hop.
@@ -140,13 +160,23 @@ impl Node {
         self.session_on_shard(self.next_shard_round_robin())
     }
 
+    /// A session for one of many short requests on a thread. `key` is that of its commands, if they have only one.
+    pub(in crate::api) fn session_for_request(&self, key: Option<&[u8]>) -> Session {
+        let shard = match key {
+            Some(key) => shard_of(slot_of(key), self.0.layout.shards),
+            None => self.next_shard_round_robin(),
+        };
+        let queue = &self.0.queues[self.0.layout.core_of(shard)];
+        Session::new(self.clone(), queue.clone(), true)
+    }
+
     pub(super) fn session_per_shard(&self) -> impl Iterator<Item = Session> {
         (0..self.0.layout.shards).map(|shard| self.session_on_shard(shard))
     }
 
     fn session_on_shard(&self, shard: usize) -> Session {
         let core = self.0.layout.core_of(shard);
-        Session::new(self.clone(), self.0.queues[core].clone())
+        Session::new(self.clone(), self.0.queues[core].clone(), false)
     }
 
     /// Opens a client connection over a socket pair, for commands with more than one reply (`SUBSCRIBE`, `MONITOR`). It
@@ -159,6 +189,23 @@ impl Node {
         let core = self.0.layout.core_of(self.next_shard_round_robin());
         self.0.handoffs[core].push_unix(server_end.into(), name);
         Ok(client_end)
+    }
+
+    /// Like [`Node::connect`], for a connection that needs no password.
+    pub(super) fn connect_as_application(&self) -> io::Result<UnixStream> {
+        let (client_end, server_end) = UnixStream::pair()?;
+        let core = self.0.layout.core_of(self.next_shard_round_robin());
+        self.0.handoffs[core].push_application(server_end.into());
+        Ok(client_end)
+    }
+
+    /// Tells this node from the others of the process, for as long as a handle exists.
+    pub(super) fn address_in_memory(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
+    }
+
+    pub(super) fn is_eventual_database(&self, db: u8) -> bool {
+        self.0.node_state.eventual_db_mask() >> db & 1 != 0
     }
 
     pub(crate) fn tls(&self) -> Arc<crate::net::tls::Credentials> {
@@ -203,6 +250,10 @@ impl Node {
         self.0.node_state.is_leader()
     }
 
+    pub(in crate::api) fn is_partitioned(&self) -> bool {
+        self.0.node_state.home_range() != SlotRange::ALL
+    }
+
     /// Whether this node's Raft group owns slot 0.
     pub(super) fn group_owns_slot_zero(&self) -> bool {
         self.0.node_state.home_range().start == 0
@@ -243,7 +294,7 @@ impl Node {
     /// # Errors
     /// [`Error::Command`] if `change-feed-size` is 0, or if `from` belongs to another Raft group, which has split off
     /// from this node's group. (An index in the feed includes the id of its Raft group.)
-    /// [`Error::Unavailable`] if this node is quarantined.
+    /// [`Error::Unavailable`] if this node is quarantined, or was removed from its cluster.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
@@ -253,13 +304,17 @@ impl Node {
         if self.is_quarantined() {
             return Err(Error::from_unavailable(&Unavailable::Diverged));
         }
+        if self.0.node_state.is_removed.load(Ordering::Acquire) {
+            let reason = ErrorCode::ClusterDown.with(REMOVED_MESSAGE);
+            return Err(Error::from_unavailable(&reason));
+        }
         let group = group_of_position(from);
         if self.0.node_state.is_split_off_group(group) {
             let text =
                 format!("ERR {from} is in the change feed of group {group}: ask one of its nodes");
             return Err(Error::Command(text));
         }
-        Ok(Changes::new(changes.consumer(from.checked_sub(1))))
+        Ok(Changes::new(changes.consumer(from.checked_sub(1)), from))
     }
 
     pub(super) fn wake_on_next_cluster_view(&self, waker: &Waker) {
@@ -271,7 +326,7 @@ impl Node {
     /// seconds to finish. Every pending [`Call`] resolves. Acknowledged writes stay in the data directory, where a node
     /// can be started again once the [`Ending`] has resolved.
     pub fn stop(&self) -> Ending {
-        self.0.stop();
+        request_stop(&self.0);
         self.ended()
     }
 

@@ -98,11 +98,12 @@ impl Node {
     pub(crate) async fn probe_readiness(&self, level: Consistency) -> Result<(), Error> {
         let mut eventual = self.eventually_consistent_databases().await?;
         while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
-            probe_database(&self.session().at(level), db).await?;
+            let probed = probe_database(&self.session().at(level), db).await;
             // A restarted node may have applied the `eventual-databases` setting only during that read, so read the
             // setting again.
             eventual = self.eventually_consistent_databases().await?;
             if !eventual.contains(&db) {
+                probed?;
                 break;
             }
         }
@@ -124,7 +125,10 @@ impl Node {
             _ => None,
         };
         let numbers = numbers.expect("the setting exists").split_whitespace();
-        Ok(numbers.map(|db| db.parse().expect("a number")).collect())
+        let listed: Vec<usize> = numbers.map(|db| db.parse().expect("a number")).collect();
+        // A new cluster serves reads before its first settings are in the log.
+        let is_eventual = |db: &usize| listed.contains(db) || self.is_eventual_database(*db as u8);
+        Ok((0..DATABASES).filter(is_eventual).collect())
     }
 
     fn not_ready_reason(&self) -> Unavailable {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::config::{Consistency, Durability};
 use crate::server::inprocess::{
-    Call, CallOrigin, CallQueue, Calls, Error, Request, SessionKey, SessionState,
+    Call, CallOrigin, CallQueue, Calls, CommandList, Error, Request, SessionKey, SessionState,
 };
 
 use super::node::Node;
@@ -16,6 +16,14 @@ use super::node::Node;
 /// Commands execute and complete in the order in which their [`Call`] futures were first polled, and several may be in
 /// flight. A session is bound to one event-loop thread, and keeps the node running.
 ///
+/// # Cancel safety
+/// Dropping a call of a transaction before its result discards the transaction, unless its `EXEC` has already started.
+/// If `EXEC` was not sent yet, the session's further calls fail with `EXECABORT` until one of them is `MULTI`, `WATCH`,
+/// `DISCARD`, `EXEC` or `RESET`. A transaction that is sent as one [batch](Session::execute_all) needs no such step.
+///
+/// A dropped call that changes the session's state, such as `SELECT` or `WATCH`, still takes effect if it was polled.
+///
+/// # Examples
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = quorate::Node::builder().start()?;
@@ -40,10 +48,9 @@ pub struct Session {
 }
 
 impl Session {
-    pub(super) fn new(node: Node, queue: Arc<CallQueue>) -> Session {
-        let id = queue.open_session();
+    pub(super) fn new(node: Node, queue: Arc<CallQueue>, shares_wake_ups: bool) -> Session {
         Session {
-            session_key: Arc::new(SessionKey { queue, id }),
+            session_key: Arc::new(SessionKey::new(queue, shares_wake_ups)),
             consistency: None,
             durability: None,
             remote_address: None,
@@ -69,8 +76,12 @@ impl Session {
 
     /// Makes the session act on behalf of a remote client (a guest) at `address` (`ip:port`). ACL rules then apply as
     /// on a client connection: the session starts as the default user, and `AUTH` switches users.
-    pub fn of_guest(mut self, address: &str) -> Session {
-        self.remote_address = Some(address.into());
+    pub fn of_guest(self, address: &str) -> Session {
+        self.of_shared_guest(address.into())
+    }
+
+    pub(crate) fn of_shared_guest(mut self, address: Arc<str>) -> Session {
+        self.remote_address = Some(address);
         self
     }
 
@@ -80,7 +91,7 @@ impl Session {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        self.new_call(args, true)
+        self.new_call(Request::new(args), true)
     }
 
     /// Whether the session's node has stopped or failed.
@@ -94,7 +105,7 @@ impl Session {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        self.new_call(args, false)
+        self.new_call(Request::new(args), false)
     }
 
     /// Sends several commands together, to be executed in order: see [`Calls`].
@@ -102,8 +113,13 @@ impl Session {
     where
         I: IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
     {
-        let calls = commands.into_iter().map(|args| self.execute(args));
-        Calls::new(calls.collect())
+        let new_call = |request| self.new_call(request, false);
+        Calls::of_commands(commands, |_, _| Some(0), new_call)
+    }
+
+    /// One call for commands that are known to be plain, or to be a whole transaction.
+    pub(crate) fn execute_list(&self, commands: CommandList, bypasses_acl: bool) -> Call {
+        self.call_with_options(Request::of(commands), bypasses_acl)
     }
 
     /// The session's state. No call may be in flight.
@@ -116,24 +132,26 @@ impl Session {
         Ok(SessionState::decode(&reply))
     }
 
-    fn new_call<I>(&self, args: I, bypasses_acl: bool) -> Call
-    where
-        I: IntoIterator<Item: AsRef<[u8]>>,
-    {
-        let checked = Request::new(args).and_then(|request| {
+    fn new_call(&self, request: Result<Request, Error>, bypasses_acl: bool) -> Call {
+        let checked = request.and_then(|mut request| {
             request.validate(true)?;
             Ok(request)
         });
         match checked {
-            Err(error) => Call::refused(error),
-            Ok(mut request) => {
-                request.consistency = self.consistency;
-                request.durability = self.durability;
-                request.remote_address = self.remote_address.clone();
-                request.bypasses_acl = bypasses_acl;
+            Err(error) => {
+                let request = Request::refused(error, self.remote_address.clone());
                 Call::new(CallOrigin::Session(self.session_key.clone()), request)
             }
+            Ok(request) => self.call_with_options(request, bypasses_acl),
         }
+    }
+
+    fn call_with_options(&self, mut request: Request, bypasses_acl: bool) -> Call {
+        request.consistency = self.consistency;
+        request.durability = self.durability;
+        request.remote_address = self.remote_address.clone();
+        request.bypasses_acl = bypasses_acl;
+        Call::new(CallOrigin::Session(self.session_key.clone()), request)
     }
 }
 

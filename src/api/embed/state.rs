@@ -1,5 +1,8 @@
 //! Custom value types defined by the application.
 
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -9,6 +12,7 @@ use crate::net::resp;
 use crate::server::inprocess::Error;
 
 use super::command::Replica;
+use super::heap_size::HeapSize;
 use super::map::{Codec, CodecError, MessagePack};
 
 /// A custom value type, for [`Command`](super::Command)s whose data does not fit Redis' types. Each instance is stored
@@ -63,10 +67,9 @@ use super::map::{Codec, CodecError, MessagePack};
 /// Equal values must serialize to equal bytes: a `BTreeMap` does, but a `HashMap` does not. Serializing a value blocks
 /// the event-loop thread that owns its key, so keep values under about 10 MB and spread larger data over several keys.
 ///
-/// Register a type on all nodes before using it. A node stops with an error if a checkpoint holds an unknown type or a
-/// newer format version of a type. `RESTORE` of such a value fails only on the nodes that lack the type, so do not
-/// restore dumps while nodes have different types registered: their data would diverge, which `INFO raft` reports as
-/// `raft_digest_alarm`.
+/// [`Replica::change`] and `RESTORE` refuse a type until every member has registered it, so an application can be
+/// upgraded one node at a time. A node stops with an error if a checkpoint holds an unknown type or a newer format
+/// version of a type.
 pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The name that `TYPE` returns. It may contain letters, digits and `._-:`.
     const NAME: &'static str;
@@ -86,7 +89,8 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     /// Deserializes bytes in the format `version`, which is [`State::VERSION`] or older.
     ///
     /// # Errors
-    /// The bytes are not a valid value of this type.
+    /// The bytes are not a valid value of this type. If that happens to the output of [`State::encode`], checkpoints
+    /// fail, and the log keeps the data, until the key is deleted or the application is corrected.
     fn decode(version: u32, bytes: &[u8]) -> Result<Self, CodecError> {
         let _ = version;
         MessagePack::decode(bytes)
@@ -102,6 +106,9 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     }
 
     /// The value's approximate memory usage in bytes, for `MEMORY USAGE` and `maxmemory`. Called after each change.
+    ///
+    /// If it reports no heap memory, as the default does, or panics, the node estimates that from the parts that serde
+    /// sees. Implement it if the value has large fields that serde skips.
     fn memory(&self) -> usize {
         size_of::<Self>()
     }
@@ -128,6 +135,9 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
     }
 }
 
+/// Caps a wrong result of [`State::memory`], so that the sum over all keys cannot overflow.
+const SIZE_BYTES_MAX: usize = 1 << 40;
+
 const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
 /// The descriptor under which the server knows the type `T`: its name, format version and deserializer.
@@ -137,7 +147,7 @@ fn type_descriptor<T: State>() -> &'static CustomType {
             name: T::NAME,
             version: T::VERSION,
             read: |version, bytes| match T::decode(version, bytes) {
-                Ok(state) => Ok(Box::new(CustomDataAdapter(state))),
+                Ok(state) => Ok(Box::new(CustomDataAdapter::new(state))),
                 Err(reason) => Err(reason.to_string()),
             },
         }
@@ -145,7 +155,19 @@ fn type_descriptor<T: State>() -> &'static CustomType {
 }
 
 /// Adapts a [`State`] to the engine's interface for custom values.
-struct CustomDataAdapter<T>(T);
+struct CustomDataAdapter<T> {
+    state: T,
+    heap_size: Cell<HeapSize>,
+}
+
+impl<T> CustomDataAdapter<T> {
+    fn new(state: T) -> Self {
+        CustomDataAdapter {
+            state,
+            heap_size: Cell::default(),
+        }
+    }
+}
 
 fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
     match bytes {
@@ -157,19 +179,29 @@ fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
 
 impl<T: State> CustomData for CustomDataAdapter<T> {
     fn write(&self, out: &mut Vec<u8>) {
-        append_or_panic(self.0.encode(), out);
+        append_or_panic(self.state.encode(), out);
     }
 
     fn write_digest(&self, out: &mut Vec<u8>) {
-        append_or_panic(self.0.digest(), out);
+        append_or_panic(self.state.digest(), out);
     }
 
+    /// Never panics: it also runs while a node loads its data, and after a command's change, which must not fail then.
     fn size_bytes(&self) -> usize {
-        self.0.memory()
+        let estimate = || {
+            let mut size = self.heap_size.get();
+            let bytes = size.update(&self.state);
+            self.heap_size.set(size);
+            bytes
+        };
+        let reported = catch_unwind(AssertUnwindSafe(|| self.state.memory())).ok();
+        let reported = reported.filter(|bytes| *bytes > size_of::<T>());
+        let bytes = reported.or_else(|| catch_unwind(AssertUnwindSafe(estimate)).ok());
+        bytes.unwrap_or(0).clamp(size_of::<T>(), SIZE_BYTES_MAX)
     }
 
     fn copy(&self) -> Box<dyn CustomData> {
-        Box::new(CustomDataAdapter(self.0.clone()))
+        Box::new(CustomDataAdapter::new(self.state.clone()))
     }
 }
 
@@ -189,13 +221,13 @@ impl Replica<'_> {
         look: impl FnOnce(Option<&T>) -> R,
     ) -> Result<R, Error> {
         let (mut look, mut output) = (Some(look), None);
-        let result = self.0.read_value(key.as_ref(), &mut |custom| {
+        let result = self.context.read_value(key.as_ref(), &mut |custom| {
             let state = custom.map(Custom::get::<CustomDataAdapter<T>>);
             // `Some(None)` means that the key holds another type.
             if state.is_none_or(|state| state.is_some())
                 && let Some(look) = look.take()
             {
-                output = Some(look(state.flatten().map(|stored| &stored.0)));
+                output = Some(look(state.flatten().map(|stored| &stored.state)));
             }
         });
         result.map_err(to_public_error)?;
@@ -208,31 +240,30 @@ impl Replica<'_> {
     ///
     /// # Errors
     /// [`Error::Command`] if the key holds another type or may not be written, `maxmemory` is reached, the command is
-    /// read-only, or the type is not registered.
+    /// read-only, or a member has not registered the type.
     pub fn change<T: State, R>(
         &mut self,
         key: impl AsRef<[u8]>,
         change: impl FnOnce(&mut T) -> R,
     ) -> Result<R, Error> {
-        if CustomType::find(T::NAME.as_bytes()).is_none() {
-            let text = format!("ERR the type '{}' is not registered", T::NAME);
-            return Err(Error::Command(text));
-        }
+        let request_bytes = self.args.iter().map(|arg| arg.len()).sum();
         let (mut change, mut output) = (Some(change), None);
         let create = || {
             Custom::new(
                 type_descriptor::<T>(),
-                Box::new(CustomDataAdapter(T::default())),
+                Box::new(CustomDataAdapter::new(T::default())),
             )
         };
-        let changed = self.0.update_value(
+        let changed = self.context.update_value(
             key.as_ref(),
             type_descriptor::<T>(),
             &create,
             &mut |custom| {
                 if let Some(change) = change.take() {
-                    output =
-                        custom.change(|stored: &mut CustomDataAdapter<T>| change(&mut stored.0));
+                    output = custom.change(|stored: &mut CustomDataAdapter<T>| {
+                        stored.heap_size.get_mut().record_change(request_bytes);
+                        change(&mut stored.state)
+                    });
                 }
             },
         );

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use futures::stream::{self, Stream};
+
 use crate::base::sync::block_on;
 use crate::node::{ClusterView, MemberView};
 use crate::server::assembly::Ending;
@@ -40,8 +42,8 @@ pub enum Event {
     Overlooked(u64),
 }
 
-/// Cluster events as one node sees them, from [`Node::watch`]. Use it as a blocking iterator, or await
-/// [`Watch::next_event`]. It ends when the node stops.
+/// Cluster events as one node sees them, from [`Node::watch`]. Use it as a blocking iterator, await
+/// [`Watch::next_event`], or turn it into a [stream](Watch::into_stream). It ends when the node stops.
 ///
 /// Events come from comparing the node's view of the cluster with the previous one, about ten times a second. A slow
 /// consumer sees only the net change; only connection events, if enabled, are buffered. Leadership events may be stale,
@@ -104,8 +106,16 @@ impl Watch {
     }
 
     /// Returns the next event, or `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses no event.
     pub async fn next_event(&mut self) -> Option<Event> {
         poll_fn(|context| self.poll(context)).await
+    }
+
+    /// The events as a `Stream`.
+    pub fn into_stream(mut self) -> impl Stream<Item = Event> + Send + Unpin {
+        stream::poll_fn(move |context| self.poll(context))
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {

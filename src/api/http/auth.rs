@@ -8,6 +8,7 @@
 //! A remote client must give a user name and a password, even if it connects through a proxy on this machine.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -19,16 +20,28 @@ use super::response::HttpError;
 use super::state::HttpState;
 
 /// A connection's remote address, and whether it uses TLS.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ConnectionInfo {
-    pub address: SocketAddr,
+    pub ip: IpAddr,
+    /// With the port. It is formatted once, and not for each request.
+    pub address: Arc<str>,
     pub is_tls: bool,
+}
+
+impl ConnectionInfo {
+    pub fn new(address: SocketAddr, is_tls: bool) -> ConnectionInfo {
+        ConnectionInfo {
+            ip: address.ip(),
+            address: address.to_string().into(),
+            is_tls,
+        }
+    }
 }
 
 /// The identity that a request claims, not yet verified.
 #[derive(Debug)]
 pub struct ClaimedIdentity {
-    pub address: SocketAddr,
+    pub connection: ConnectionInfo,
     /// The request comes from loopback, and not through a proxy.
     pub is_local: bool,
     pub credentials: Option<Credentials>,
@@ -57,19 +70,19 @@ const PROXY_HEADERS: [HeaderName; 3] = [
 /// `Host`.
 pub fn check_request(
     state: &HttpState,
-    connection: ConnectionInfo,
+    connection: &ConnectionInfo,
     request: &Parts,
 ) -> Result<ClaimedIdentity, HttpError> {
     let headers = &request.headers;
     check_origin(connection, request)?;
     let credentials = parse_credentials(headers)?;
     let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(name));
-    let is_local = connection.address.ip().to_canonical().is_loopback() && !is_proxied;
+    let is_local = connection.ip.to_canonical().is_loopback() && !is_proxied;
     if credentials.is_none() {
         check_host(state, headers)?;
     }
     Ok(ClaimedIdentity {
-        address: connection.address,
+        connection: connection.clone(),
         is_local,
         credentials,
     })
@@ -87,7 +100,7 @@ fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 ///
 /// # Errors
 /// The request is cross-origin.
-pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), HttpError> {
+pub fn check_origin(connection: &ConnectionInfo, request: &Parts) -> Result<(), HttpError> {
     const CROSS_ORIGIN: &str = "cross-origin request rejected";
     let headers = &request.headers;
     let is_navigation = request.method == Method::GET
@@ -187,10 +200,7 @@ mod tests {
 
     #[test]
     fn cross_origin_requests_are_rejected() {
-        let connection = ConnectionInfo {
-            address: ([127, 0, 0, 1], 5).into(),
-            is_tls: false,
-        };
+        let connection = &ConnectionInfo::new(([127, 0, 0, 1], 5).into(), false);
         let host = ("host", "127.0.0.1:8080");
         for (line, headers, is_accepted) in [
             ("GET /v1/keys", vec![host], true),

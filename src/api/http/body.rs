@@ -3,26 +3,28 @@
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::body::{Body, Buf, Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{self, HeaderMap};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_CHUNK_BYTES, HTTP_BODY_TIMEOUT_S};
 use crate::base::error::Unavailable;
-use crate::server::inprocess::PopTicket;
+use crate::server::inprocess::{MemoryBudget, PopTicket, Reservation};
 
 use super::connections::RequestGuard;
 use super::response::HttpError;
-use super::state::{BodyBudget, BodyReservation};
 
 /// A response body.
 pub struct ResponseBody {
     content: Content,
     /// Counts against the memory budget until the body is sent.
-    _reservation: Option<BodyReservation>,
+    _reservation: Option<Arc<Reservation>>,
+    permits: Vec<OwnedSemaphorePermit>,
     _request_guard: Option<RequestGuard>,
     /// They go with the last chunk.
     pops: Vec<PopTicket>,
@@ -52,7 +54,8 @@ impl Buf for Chunk {
 }
 
 enum Content {
-    Buffered(Bytes),
+    /// The part that is being sent, which is empty only at the end, and the later ones in reverse order.
+    Buffered(Bytes, Vec<Bytes>),
     Streamed(ChunkSource),
 }
 
@@ -60,21 +63,33 @@ enum Content {
 pub type ChunkSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Bytes>>>;
 
 impl ResponseBody {
-    /// Builds a body that holds `reservation`, which is grown to the body's size if necessary.
+    pub fn of_parts(mut parts: Vec<Bytes>) -> ResponseBody {
+        parts.retain(|part| !part.is_empty());
+        parts.reverse();
+        Content::Buffered(parts.pop().unwrap_or_default(), parts).into()
+    }
+
+    /// Holds `reservation` until the body is sent, and sets it to the body's size.
     ///
     /// # Errors
     /// The memory budget is exhausted.
     pub fn with_reservation(
-        bytes: Vec<u8>,
-        mut reservation: BodyReservation,
+        self,
+        reservation: Arc<Reservation>,
     ) -> Result<ResponseBody, HttpError> {
-        if !reservation.grow(bytes.len().saturating_sub(reservation.bytes())) {
+        if !reservation.resize(self.size_hint().lower() as usize) {
             return Err(busy_error());
         }
         Ok(ResponseBody {
             _reservation: Some(reservation),
-            ..bytes.into()
+            ..self
         })
+    }
+
+    /// Holds the permit until the body is sent.
+    pub fn with_permit(mut self, permit: OwnedSemaphorePermit) -> ResponseBody {
+        self.permits.push(permit);
+        self
     }
 
     /// For a buffered body that holds popped elements.
@@ -96,14 +111,16 @@ impl ResponseBody {
 /// # Errors
 /// The memory budget is exhausted.
 pub fn reserve_body_memory(
-    budget: &BodyBudget,
+    budget: &Arc<MemoryBudget>,
     bytes: usize,
-) -> Result<BodyReservation, HttpError> {
-    budget.reserve(bytes).ok_or_else(busy_error)
+) -> Result<Reservation, HttpError> {
+    let reservation = budget.empty_reservation();
+    let fits = reservation.grow(bytes);
+    fits.then_some(reservation).ok_or_else(busy_error)
 }
 
-fn busy_error() -> HttpError {
-    Unavailable::Busy("the memory limit for request bodies is reached").into()
+pub fn busy_error() -> HttpError {
+    Unavailable::Busy("the memory limit for HTTP bodies is reached").into()
 }
 
 impl From<Content> for ResponseBody {
@@ -111,21 +128,28 @@ impl From<Content> for ResponseBody {
         ResponseBody {
             content,
             _reservation: None,
+            permits: Vec::new(),
             _request_guard: None,
             pops: Vec::new(),
         }
     }
 }
 
+impl From<Bytes> for ResponseBody {
+    fn from(bytes: Bytes) -> ResponseBody {
+        Content::Buffered(bytes, Vec::new()).into()
+    }
+}
+
 impl From<Vec<u8>> for ResponseBody {
     fn from(bytes: Vec<u8>) -> ResponseBody {
-        Content::Buffered(bytes.into()).into()
+        Bytes::from(bytes).into()
     }
 }
 
 impl From<&'static str> for ResponseBody {
     fn from(text: &'static str) -> ResponseBody {
-        Content::Buffered(text.into()).into()
+        Bytes::from(text).into()
     }
 }
 
@@ -143,7 +167,8 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, !>>> {
-        let is_last = matches!(&self.content, Content::Buffered(bytes) if bytes.len() <= HTTP_BODY_CHUNK_BYTES);
+        let is_last = matches!(&self.content, Content::Buffered(bytes, later)
+            if bytes.len() <= HTTP_BODY_CHUNK_BYTES && later.is_empty());
         if is_last {
             // All are polled, so that the core clears them together.
             let clearances = self.pops.iter_mut().map(|pop| pop.poll_clearance(context));
@@ -154,8 +179,11 @@ impl Body for ResponseBody {
         let next = match &mut self.content {
             // Hand the body to hyper in chunks. It then keeps this value, and with it the memory reservation, while a
             // client does not read.
-            Content::Buffered(bytes) => {
+            Content::Buffered(bytes, later) => {
                 let chunk = bytes.split_to(bytes.len().min(HTTP_BODY_CHUNK_BYTES));
+                if bytes.is_empty() {
+                    *bytes = later.pop().unwrap_or_default();
+                }
                 Poll::Ready((!chunk.is_empty()).then_some(chunk))
             }
             Content::Streamed(next) => next(context),
@@ -168,12 +196,14 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(&self.content, Content::Buffered(bytes) if bytes.is_empty())
+        matches!(&self.content, Content::Buffered(bytes, _) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Content::Buffered(bytes, later) => SizeHint::with_exact(
+                later.iter().chain([bytes]).map(Bytes::len).sum::<usize>() as u64,
+            ),
             Content::Streamed(_) => SizeHint::default(),
         }
     }
@@ -182,7 +212,14 @@ impl Body for ResponseBody {
 /// A request body. It counts against the memory budget until dropped.
 pub struct RequestBody {
     bytes: Vec<u8>,
-    _reservation: BodyReservation,
+    reservation: Reservation,
+}
+
+impl RequestBody {
+    /// Frees the bytes, and keeps their reservation for what was parsed from them.
+    pub fn into_reservation(self) -> Reservation {
+        self.reservation
+    }
 }
 
 impl Deref for RequestBody {
@@ -215,7 +252,10 @@ pub fn check_json_content_type(headers: &HeaderMap) -> Result<(), HttpError> {
 ///
 /// # Errors
 /// The body is too large or incomplete, or it times out.
-pub async fn read_body(mut body: Incoming, budget: &BodyBudget) -> Result<RequestBody, HttpError> {
+pub async fn read_body(
+    mut body: Incoming,
+    budget: &Arc<MemoryBudget>,
+) -> Result<RequestBody, HttpError> {
     let too_large = || {
         let text = format!("request body too large: the limit is {HTTP_BODY_BYTES_MAX} bytes");
         HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
@@ -225,7 +265,7 @@ pub async fn read_body(mut body: Incoming, budget: &BodyBudget) -> Result<Reques
     }
     let read = async {
         let mut bytes = Vec::new();
-        let mut reservation = reserve_body_memory(budget, 0)?;
+        let reservation = budget.empty_reservation();
         while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
             let frame = frame.map_err(|_| HttpError::bad_request("incomplete request body"))?;
             let Ok(chunk) = frame.into_data() else {
@@ -239,10 +279,7 @@ pub async fn read_body(mut body: Incoming, budget: &BodyBudget) -> Result<Reques
             }
             bytes.extend_from_slice(&chunk);
         }
-        Ok(RequestBody {
-            bytes,
-            _reservation: reservation,
-        })
+        Ok(RequestBody { bytes, reservation })
     };
     let timed_out = |_| {
         HttpError::new(

@@ -6,13 +6,11 @@
 use crate::command::session::{HelloArgs, parse_database};
 use crate::command::{Spec, parse_with_prefix, resolve};
 use crate::data::acl::DEFAULT_USER_NAME;
-use crate::net::resp::{Args, Error, OwnedArgs, Protocol};
+use crate::net::resp::{Args, Error, Protocol};
+use crate::server::inprocess::CommandList;
 
 use super::query::RequestOptions;
 use super::response::HttpError;
-
-/// A command and its arguments.
-pub type Command = Vec<Vec<u8>>;
 
 /// What a command does to its connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,21 +40,31 @@ pub enum Effect {
 
 impl Effect {
     /// Returns the command's original name and its effect, also if it is renamed or follows `WITH`.
-    pub fn of(command: &Command) -> (&'static str, Effect) {
-        let owned = OwnedArgs::new(command);
-        let mut args = owned.args();
-        if resolve(args).is_ok_and(|spec| spec.name == "with")
-            && let Ok((_, index)) = parse_with_prefix(args)
-        {
-            args = args.skip(index);
-        }
+    pub fn of(command: Args<'_>) -> (&'static str, Effect) {
+        let args = without_options(command);
         resolve(args).map_or(("", Effect::None), |spec| (spec.name, effect(spec, args)))
     }
 }
 
+/// The command that `WITH` wraps, or else all of `args`.
+fn without_options(args: Args<'_>) -> Args<'_> {
+    if resolve(args).is_ok_and(|spec| spec.name == "with")
+        && let Ok((_, index)) = parse_with_prefix(args)
+    {
+        return args.skip(index);
+    }
+    args
+}
+
+/// Whether `command` may wait for as long as its client asks.
+pub fn may_block(command: Args<'_>) -> bool {
+    let args = without_options(command);
+    resolve(args).is_ok_and(|spec| spec.blocks(args) || matches!(spec.name, "wait" | "waitaof"))
+}
+
 /// Whether the commands after `command` do something else if it fails. The names cover a wrong number of arguments.
-pub fn is_precondition(command: &Command) -> bool {
-    let is_named = |name: &str| command[0].eq_ignore_ascii_case(name.as_bytes());
+pub fn is_precondition(command: Args<'_>) -> bool {
+    let is_named = |name: &str| command.is(0, name);
     ["select", "multi", "watch"].into_iter().any(is_named)
         || !matches!(
             Effect::of(command).1,
@@ -112,7 +120,7 @@ pub fn unsupported_error(name: &str, alternative: &str) -> HttpError {
 /// # Errors
 /// A command would change the user, would have no effect, or cannot run over HTTP.
 pub fn check_stateless(
-    commands: &[Command],
+    commands: &CommandList,
     options: RequestOptions,
     is_atomic: bool,
 ) -> Result<(), HttpError> {
@@ -186,11 +194,14 @@ pub fn check_stateless(
 mod tests {
     use super::*;
     use crate::command::{Group, Route, public_commands};
+    use crate::net::resp::OwnedArgs;
 
     /// Checks a list of commands, given as lines separated by commas, and returns the error.
     fn check(lines: &str, is_atomic: bool) -> Option<String> {
-        let command = |line: &str| Vec::from_iter(line.split(' ').map(Vec::from));
-        let commands = Vec::from_iter(lines.split(", ").map(command));
+        let mut commands = CommandList::default();
+        lines
+            .split(", ")
+            .for_each(|line| commands.push(line.split(' ')));
         let error = check_stateless(&commands, RequestOptions::default(), is_atomic).err()?;
         Some(error.json()["error"].as_str()?.to_string())
     }

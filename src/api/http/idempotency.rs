@@ -15,6 +15,9 @@ use crate::base::slot::{SLOTS, slot_of};
 use super::limits::{HTTP_IDEMPOTENCY_KEY_BYTES_MAX, HTTP_IDEMPOTENCY_TTL_S};
 use super::response::HttpError;
 
+pub const EVENTUAL_UNSUPPORTED: &str = "Idempotency-Key is refused in an eventual database: it has no log to order the \
+                                        attempts. Use a database with a log";
+
 const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// For each slot, the lowest number whose decimal form hashes to it.

@@ -1,4 +1,4 @@
-//! Lossless conversion of RESP replies to JSON, and of JSON values to command arguments.
+//! Lossless conversion of RESP replies to JSON.
 //!
 //! | RESP | JSON |
 //! |---|---|
@@ -7,115 +7,183 @@
 //! | a map | an object, or an array of pairs if a key is binary or repeated or if the only key is `base64` |
 //! | a non-finite double | `"inf"`, `"-inf"`, `"nan"` |
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Number, Value, json};
+use std::collections::HashSet;
+use std::sync::LazyLock;
 
-use crate::api::embed::Reply;
-use crate::net::resp::format_double;
+use base64::Engine;
+use base64::engine::Simd;
+use base64::engine::general_purpose::PAD;
+use hyper::body::Bytes;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::base::limits::REPLY_DEPTH_MAX;
+use crate::net::resp::{Token, format_double, parse_int, parse_reply_double, reply_len};
 
 const BASE64_KEY: &str = "base64";
 
-pub fn from_reply(reply: Reply) -> Value {
-    match reply {
-        Reply::Nil => Value::Null,
-        Reply::Status(text) => Value::String(text),
-        Reply::Bool(value) => Value::Bool(value),
-        Reply::Int(value) => value.into(),
-        Reply::Double(value) => match Number::from_f64(value) {
-            Some(number) => Value::Number(number),
-            None => Value::String(format_double(value)),
-        },
-        Reply::Bytes(bytes) => from_bytes(bytes),
-        Reply::Array(items) | Reply::Set(items) => items.into_iter().map(from_reply).collect(),
-        Reply::Map(pairs) => from_map(pairs),
-        Reply::Error(text) => json!({ "error": text }),
+static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
+
+/// A JSON text. It refers to the long values that need no escapes, instead of holding a copy.
+#[derive(Default)]
+pub struct JsonText {
+    pub bytes: Vec<u8>,
+    /// Those values, each with its offset in `bytes`.
+    shared: Vec<(usize, Bytes)>,
+}
+
+impl JsonText {
+    pub fn push_value(&mut self, value: &(impl Serialize + ?Sized)) {
+        serde_json::to_writer(&mut self.bytes, value).expect("JSON values and a Vec cannot fail");
     }
+
+    pub fn push_shared(&mut self, value: Bytes) {
+        self.push_string(&value, |text| {
+            text.shared.push((text.bytes.len(), value.clone()));
+        });
+    }
+
+    #[inline]
+    fn push_bytes(&mut self, bytes: &[u8]) {
+        self.push_string(bytes, |text| text.bytes.extend_from_slice(bytes));
+    }
+
+    /// `push_unchanged` is called between the quotation marks if `bytes` is text that needs no escapes.
+    #[inline]
+    fn push_string(&mut self, bytes: &[u8], push_unchanged: impl FnOnce(&mut JsonText)) {
+        let needs_escape = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+        if has_any(bytes, |byte| needs_escape(byte) | !byte.is_ascii()) {
+            match str::from_utf8(bytes) {
+                Err(_) => return self.push_binary(bytes),
+                Ok(text) if has_any(bytes, needs_escape) => {
+                    self.bytes.reserve(text.len() + text.len() / 4);
+                    return self.push_value(text);
+                }
+                Ok(_) => {}
+            }
+        }
+        self.bytes.push(b'"');
+        push_unchanged(self);
+        self.bytes.push(b'"');
+    }
+
+    fn push_binary(&mut self, bytes: &[u8]) {
+        let (out, length) = (&mut self.bytes, bytes.len().div_ceil(3) * 4);
+        // With room for the end of the response.
+        out.reserve(length + 64);
+        out.extend(
+            ["{\"", BASE64_KEY, "\":\""]
+                .into_iter()
+                .flat_map(str::bytes),
+        );
+        let start = out.len();
+        out.resize(start + length, 0);
+        (BASE64.encode_slice(bytes, &mut out[start..])).expect("the length is exact");
+        out.extend_from_slice(b"\"}");
+    }
+
+    /// The text in order.
+    pub fn into_parts(self) -> Vec<Bytes> {
+        let (mut rest, mut start) = (Bytes::from(self.bytes), 0);
+        let mut parts = Vec::with_capacity(2 * self.shared.len() + 1);
+        for (offset, value) in self.shared {
+            parts.extend([rest.split_to(offset - start), value]);
+            start = offset;
+        }
+        parts.push(rest);
+        parts
+    }
+}
+
+/// Like [`Iterator::any`], but vectorized, since it has no early exit within a chunk.
+#[inline]
+fn has_any(bytes: &[u8], is_wanted: impl Fn(u8) -> bool) -> bool {
+    let find = |chunk: &[u8]| {
+        chunk
+            .iter()
+            .fold(0, |found, byte| found | u8::from(is_wanted(*byte)))
+    };
+    bytes.chunks(1024).any(|chunk| find(chunk) != 0)
+}
+
+/// Takes the first RESP3 reply off `rest`, and appends it as JSON. `None` if it is malformed or nested too deeply.
+pub fn write_reply(out: &mut JsonText, rest: &mut &[u8]) -> Option<()> {
+    write_nested(out, rest, REPLY_DEPTH_MAX)
+}
+
+fn write_nested(out: &mut JsonText, rest: &mut &[u8], depth: usize) -> Option<()> {
+    match Token::take(rest)? {
+        Token::Null | Token::NullBulk | Token::NullArray => out.bytes.extend_from_slice(b"null"),
+        Token::Status(text) => out.push_bytes(String::from_utf8_lossy(text).as_bytes()),
+        Token::Error(text) => out.push_value(&json!({ "error": String::from_utf8_lossy(text) })),
+        Token::Bool(value) => out.push_value(&value),
+        Token::Int(text) => out.push_value(&parse_int(text)?),
+        Token::Double(text) => match parse_reply_double(text)? {
+            value if value.is_finite() => out.push_value(&value),
+            value => out.push_value(&format_double(value)),
+        },
+        Token::Bulk(bytes) | Token::BigNumber(bytes) => out.push_bytes(bytes),
+        Token::Verbatim(text) => out.push_bytes(text.get(4..)?),
+        Token::Array(count) | Token::Push(count) | Token::Set(count) => {
+            write_list(out, *b"[]", count, |out| {
+                write_nested(out, rest, depth.checked_sub(1)?)
+            })?;
+        }
+        Token::Map(count) if has_plain_names(rest, count) => {
+            write_list(out, *b"{}", count, |out| {
+                write_nested(out, rest, depth.checked_sub(1)?)?;
+                out.bytes.push(b':');
+                write_nested(out, rest, depth - 1)
+            })?;
+        }
+        Token::Map(count) => write_list(out, *b"[]", count, |out| {
+            write_list(out, *b"[]", 2, |out| {
+                write_nested(out, rest, depth.checked_sub(1)?)
+            })
+        })?,
+        Token::Unknown => return None,
+    }
+    Some(())
+}
+
+/// Appends `count` items, separated by commas, between two brackets.
+pub fn write_list(
+    out: &mut JsonText,
+    [open, close]: [u8; 2],
+    count: usize,
+    mut write_item: impl FnMut(&mut JsonText) -> Option<()>,
+) -> Option<()> {
+    out.bytes.push(open);
+    for index in 0..count {
+        if index > 0 {
+            out.bytes.push(b',');
+        }
+        write_item(out)?;
+    }
+    out.bytes.push(close);
+    Some(())
+}
+
+/// Whether the `count` pairs in `rest` can become a JSON object.
+fn has_plain_names(mut rest: &[u8], count: usize) -> bool {
+    let mut names = HashSet::with_capacity(count.min(rest.len()));
+    let mut take_name = || {
+        let (Token::Bulk(name) | Token::Status(name)) = Token::take(&mut rest)? else {
+            return None;
+        };
+        rest = &rest[reply_len(rest)?..];
+        str::from_utf8(name).ok()
+    };
+    (0..count).all(|_| {
+        take_name().is_some_and(|name| (count > 1 || name != BASE64_KEY) && names.insert(name))
+    })
 }
 
 /// Converts bytes to a JSON string, or to a base64 object if they are not UTF-8.
 pub fn from_bytes(bytes: Vec<u8>) -> Value {
     match String::from_utf8(bytes) {
         Ok(text) => Value::String(text),
-        Err(error) => json!({ BASE64_KEY: STANDARD.encode(error.as_bytes()) }),
-    }
-}
-
-fn from_map(pairs: Vec<(Reply, Reply)>) -> Value {
-    let names = pairs.iter().map(|(name, _)| name.as_str());
-    let is_plain = names.clone().all(|name| name.is_some()) && !names.eq([Some(BASE64_KEY)]);
-    let pairs = pairs
-        .into_iter()
-        .map(|(name, value)| (from_reply(name), from_reply(value)));
-    let pairs: Vec<(Value, Value)> = pairs.collect();
-    if is_plain {
-        let named = pairs.iter().map(|(name, value)| {
-            let name = name.as_str().unwrap_or_default().to_string();
-            (name, value.clone())
-        });
-        let object: Map<String, Value> = named.collect();
-        if object.len() == pairs.len() {
-            return Value::Object(object);
-        }
-    }
-    pairs
-        .into_iter()
-        .map(|(name, value)| json!([name, value]))
-        .collect()
-}
-
-/// Iterates over the raw number literals of a valid JSON text, except those inside objects. Numeric command arguments
-/// are taken from these literals, because a parsed [`Number`] loses precision beyond 64 bits.
-pub struct NumberLiterals<'j>(pub &'j [u8]);
-
-impl<'j> Iterator for NumberLiterals<'j> {
-    type Item = &'j [u8];
-
-    fn next(&mut self) -> Option<&'j [u8]> {
-        let (text, mut offset) = (self.0, 0);
-        let (mut in_string, mut objects) = (false, 0usize);
-        loop {
-            match *text.get(offset)? {
-                b'"' => in_string = !in_string,
-                b'\\' => offset += 1,
-                _ if in_string => {}
-                b'{' => objects += 1,
-                b'}' => objects = objects.saturating_sub(1),
-                b'-' | b'0'..=b'9' if objects == 0 => break,
-                _ => {}
-            }
-            offset += 1;
-        }
-        let in_number = |byte: &&u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
-        let length = text[offset..].iter().take_while(in_number).count();
-        let (number, rest) = text[offset..].split_at(length);
-        self.0 = rest;
-        Some(number)
-    }
-}
-
-/// Converts a string, a number or `{"base64": ".."}` to a command argument. For a number, takes the next literal from
-/// `numbers`.
-///
-/// # Errors
-/// The value has another type, or invalid base64.
-pub fn to_argument(
-    value: &Value,
-    numbers: &mut NumberLiterals<'_>,
-) -> Result<Vec<u8>, &'static str> {
-    const INVALID: &str = "should be a string, a number, or {\"base64\": \"..\"}";
-    match value {
-        Value::String(text) => Ok(text.as_bytes().to_vec()),
-        Value::Number(_) => numbers.next().map(<[u8]>::to_vec).ok_or(INVALID),
-        Value::Object(object) if object.len() == 1 => {
-            let encoded = object
-                .get(BASE64_KEY)
-                .and_then(Value::as_str)
-                .ok_or(INVALID)?;
-            let invalid = |_| "has invalid base64";
-            STANDARD.decode(encoded).map_err(invalid)
-        }
-        _ => Err(INVALID),
+        Err(error) => json!({ BASE64_KEY: BASE64.encode(error.as_bytes()) }),
     }
 }
 
@@ -123,57 +191,56 @@ pub fn to_argument(
 mod tests {
     use super::*;
 
+    fn parsed(text: JsonText) -> Value {
+        serde_json::from_slice(&text.into_parts().concat()).unwrap()
+    }
+
     #[test]
     fn replies_convert_to_unambiguous_json() {
-        let bytes = |text: &[u8]| Reply::Bytes(text.to_vec());
-        let pair = |name: &[u8]| (bytes(name), Reply::Int(1));
-        for (reply, expected) in [
-            (Reply::Nil, json!(null)),
-            (Reply::Status("OK".into()), json!("OK")),
-            (bytes(b"\xff\0"), json!({ "base64": "/wA=" })),
-            (bytes("gr\u{fc}n".as_bytes()), json!("gr\u{fc}n")),
-            (Reply::Double(1.5), json!(1.5)),
-            (Reply::Double(f64::NEG_INFINITY), json!("-inf")),
-            (Reply::Set(vec![Reply::Bool(true)]), json!([true])),
+        for (mut reply, expected) in [
+            (&b"_\r\n"[..], json!(null)),
+            (b"+OK\r\n", json!("OK")),
+            (b"$2\r\n\xff\0\r\n", json!({ "base64": "/wA=" })),
+            ("$5\r\ngr\u{fc}n\r\n".as_bytes(), json!("gr\u{fc}n")),
+            (b",1.5\r\n", json!(1.5)),
+            (b",-inf\r\n", json!("-inf")),
+            (b",nan\r\n", json!("nan")),
+            (b"~1\r\n#t\r\n", json!([true])),
+            (b"%2\r\n+b\r\n:1\r\n+a\r\n:1\r\n", json!({ "a": 1, "b": 1 })),
+            (b"%1\r\n+base64\r\n:1\r\n", json!([["base64", 1]])),
             (
-                Reply::Map(vec![pair(b"b"), pair(b"a")]),
-                json!({ "a": 1, "b": 1 }),
-            ),
-            (Reply::Map(vec![pair(b"base64")]), json!([["base64", 1]])),
-            (
-                Reply::Map(vec![pair(b"a"), pair(b"a")]),
+                b"%2\r\n+a\r\n:1\r\n+a\r\n:1\r\n",
                 json!([["a", 1], ["a", 1]]),
             ),
             (
-                Reply::Map(vec![pair(b"\xff")]),
+                b"%1\r\n$1\r\n\xff\r\n:1\r\n",
                 json!([[{ "base64": "/w==" }, 1]]),
             ),
         ] {
-            assert_eq!(from_reply(reply), expected);
+            let mut out = JsonText::default();
+            assert_eq!(write_reply(&mut out, &mut reply), Some(()));
+            assert_eq!(parsed(out), expected);
         }
     }
 
     #[test]
-    fn json_arguments_convert_to_bytes() {
-        let read = |text: &str| {
-            to_argument(
-                &serde_json::from_str(text).unwrap(),
-                &mut NumberLiterals(text.as_bytes()),
-            )
-        };
-        assert_eq!(read("\"a\\u0000b\""), Ok(b"a\0b".to_vec()));
-        assert_eq!(read("-17"), Ok(b"-17".to_vec()));
-        assert_eq!(read("2.5"), Ok(b"2.5".to_vec()));
-        assert_eq!(read("{\"base64\":\"/wA=\"}"), Ok(b"\xff\0".to_vec()));
-        for invalid in [
-            "null",
-            "true",
-            "[]",
-            "{}",
-            "{\"base64\":1}",
-            "{\"base64\":\"?\"}",
-        ] {
-            assert!(read(invalid).is_err(), "{invalid}");
-        }
+    fn shared_values_without_escapes_are_not_copied() {
+        let long = |end: &[u8]| [&[b'x'; 3000][..], end].concat();
+        let values = [
+            &b""[..],
+            b"\"",
+            b"\n",
+            "\u{fc}".as_bytes(),
+            b"\xff",
+            b"\xc3",
+        ]
+        .map(long);
+        let (mut out, mut rest) = (JsonText::default(), values.iter());
+        write_list(&mut out, *b"[]", values.len(), |out| {
+            out.push_shared(rest.next()?.clone().into());
+            Some(())
+        });
+        assert_eq!(out.shared.len(), 2);
+        assert_eq!(parsed(out), json!(values.map(from_bytes)));
     }
 }

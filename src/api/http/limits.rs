@@ -16,6 +16,10 @@ pub const HTTP_BODY_TIMEOUT_S: u64 = 120;
 /// budget.
 pub const HTTP_BODY_BUDGET_BYTES: usize = 256 * 1024 * 1024;
 
+/// The size up to which a body is small. It does not count against the budget, so large ones cannot lock it out. All
+/// connections together hold about 20 MiB of them.
+pub const HTTP_SMALL_BODY_BYTES: usize = 16 * 1024;
+
 /// How often a conditional write is tried while its key keeps changing and its condition stays true, as `If-Match: *`
 /// can. One writer succeeds in each round, so this many can compete for a key.
 pub const HTTP_CONDITION_ATTEMPTS_MAX: usize = 64;
@@ -31,10 +35,6 @@ pub const HTTP_KEEPALIVE_INTERVAL_S: u64 = 15;
 
 /// The timeout of a readiness probe. It is just below Kubernetes' default probe timeout of one second.
 pub const HTTP_PROBE_TIMEOUT_MS: u64 = 900;
-
-/// Maximum number of `POST /v1/command` requests that execute concurrently: enough for their writes to share an fsync,
-/// and few enough that replies of many megabytes fit in memory.
-pub const HTTP_CONCURRENCY_MAX: usize = 16;
 
 /// Maximum number of commands in one request. Each has about 500 bytes of memory overhead.
 pub const HTTP_PIPELINE_COMMANDS_MAX: usize = 10_000;

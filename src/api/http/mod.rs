@@ -9,6 +9,7 @@
 //! | `connections.rs` | the connection limit, and eviction of idle connections |
 //! | `auth.rs` | origin checks and credentials |
 //! | `session.rs` | the in-process session that runs a request's commands as an ACL user |
+//! | `replies.rs` | the replies of a client's commands on their way into a response |
 //! | `connection_commands.rs` | the commands that act only on a session, and when a request may contain them |
 //! | `session_table.rs` | the sessions of the console's command line, which outlast a request |
 //! | `idempotency.rs` | the `Idempotency-Key` header |
@@ -24,6 +25,8 @@
 //! - A user who may run a command over RESP may also run it over HTTP. The metadata that HTTP adds to a response (key
 //!   version, TTL) needs no further permissions.
 //! - Buffered requests, and responses that a client has not read yet, are limited in size and subject to timeouts.
+//! - No request waits for another. Those that may wait for long cannot occupy the connections of the others, and none
+//!   can occupy those of the health checks.
 //! - The HTTP thread may stop at any time: a running node never waits for it.
 //!
 //! Not supported: HTTP/2, which a reverse proxy can provide.
@@ -41,6 +44,7 @@ mod json;
 mod limits;
 mod listening;
 mod query;
+mod replies;
 mod response;
 mod routes;
 mod server;

@@ -105,8 +105,9 @@ impl RequestOptions {
     /// # Errors
     /// `db`, `consistency` or `durability` is invalid.
     pub fn take_from(query: &mut Query) -> Result<RequestOptions, HttpError> {
+        const { assert!(DATABASES == 16) };
         let number = |text: &str| text.parse().ok().filter(|db| *db < DATABASES);
-        let db = query.take_parsed("db", &format!("0 to {}", DATABASES - 1), number)?;
+        let db = query.take_parsed("db", "0 to 15", number)?;
         let levels = "stale, bounded:<ms>, leader or linearizable";
         let consistency = query.take_parsed("consistency", levels, |text| {
             Consistency::parse(&text.split([':', ' ']).collect::<Vec<_>>())

@@ -1,12 +1,14 @@
 //! HTTP responses, and the mapping from errors to HTTP status codes.
 
-use hyper::header::{self, HeaderName, HeaderValue};
+use std::sync::LazyLock;
+
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::api::embed::Error;
 use crate::base::error::{ErrorCode, Unavailable};
-use crate::net::resp::Failure;
+use crate::net::resp::{self, Failure};
 
 use super::body::ResponseBody;
 
@@ -49,6 +51,10 @@ impl HttpError {
 
     /// An error that is the result of its request. Its status never invites a retry, whatever the error code.
     pub fn from_result(text: String) -> HttpError {
+        let text = match text.starts_with(&*resp::Error::NOT_A_DOCUMENT.0) {
+            true => format!("WRONGTYPE {text}"),
+            false => text,
+        };
         let error = HttpError::new(status_of_result(&text), text);
         match error.status {
             StatusCode::UNAUTHORIZED => error.with_header(header::WWW_AUTHENTICATE, AUTH_CHALLENGE),
@@ -133,9 +139,38 @@ fn status_of_result(text: &str) -> StatusCode {
     }
 }
 
+/// The default security headers of every response.
+static SECURITY_HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| {
+    let resource_policy = HeaderName::from_static("cross-origin-resource-policy");
+    let defaults = [
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (resource_policy, "same-origin"),
+        (header::X_FRAME_OPTIONS, "DENY"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; sandbox",
+        ),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    // Its copies then index a response's own headers without a rehash.
+    let mut headers = HeaderMap::with_capacity(12);
+    for (name, value) in defaults {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    headers
+});
+
+/// A 200 response with the security headers. Every response starts as one.
+pub fn new_response(body: ResponseBody) -> HttpResponse {
+    let mut response = Response::new(body);
+    *response.headers_mut() = SECURITY_HEADERS.clone();
+    response
+}
+
 /// A 200 response with the given content type.
 pub fn ok_response(content_type: &'static str, body: impl Into<ResponseBody>) -> HttpResponse {
-    let mut response = Response::new(body.into());
+    let mut response = new_response(body.into());
     let content_type = HeaderValue::from_static(content_type);
     response
         .headers_mut()

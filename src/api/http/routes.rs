@@ -1,9 +1,7 @@
 //! Routes requests to their handlers.
 
-use std::rc::Rc;
-
 use hyper::body::Incoming;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 
@@ -15,22 +13,6 @@ use super::query::Query;
 use super::response::{HttpError, HttpResponse, HttpResult};
 use super::state::HttpState;
 use super::{auth, health};
-
-/// The default security headers of every response.
-fn security_headers() -> [(HeaderName, &'static str); 6] {
-    let same_origin = HeaderName::from_static("cross-origin-resource-policy");
-    [
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (same_origin, "same-origin"),
-        (header::X_FRAME_OPTIONS, "DENY"),
-        (header::REFERRER_POLICY, "no-referrer"),
-        (
-            header::CONTENT_SECURITY_POLICY,
-            "default-src 'none'; sandbox",
-        ),
-        (header::CACHE_CONTROL, "no-store"),
-    ]
-}
 
 /// An endpoint, selected by the request path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,21 +68,17 @@ impl Route {
     }
 }
 
-/// Handles a request, converts an error into an error response, and adds the security headers.
+/// Handles a request, and converts an error into an error response.
 pub async fn handle_request(
-    state: Rc<HttpState>,
-    connection: ConnectionInfo,
+    state: &HttpState,
+    connection: &ConnectionInfo,
     request: Request<Incoming>,
 ) -> HttpResponse {
     let (parts, body) = request.into_parts();
     let is_head = parts.method == Method::HEAD;
-    let mut response = route(&state, connection, parts, body)
+    let mut response = route(state, connection, parts, body)
         .await
         .unwrap_or_else(HttpError::into_response);
-    for (name, value) in security_headers() {
-        let value = HeaderValue::from_static(value);
-        response.headers_mut().entry(name).or_insert(value);
-    }
     if is_head && !response.headers().contains_key(header::CONTENT_LENGTH) {
         let length = hyper::body::Body::size_hint(response.body())
             .exact()
@@ -115,7 +93,7 @@ pub async fn handle_request(
 
 async fn route(
     state: &HttpState,
-    connection: ConnectionInfo,
+    connection: &ConnectionInfo,
     parts: Parts,
     body: Incoming,
 ) -> HttpResult {
@@ -145,6 +123,7 @@ async fn route(
         };
     }
     let identity = auth::check_request(state, connection, &parts)?;
+    let permit = state.admit_request()?;
     let request = ApiRequest {
         state,
         identity,
@@ -152,19 +131,21 @@ async fn route(
         parts,
         body,
     };
-    match endpoint {
+    // Every request moves this future several times, so the handlers with a large state are boxed.
+    let response = match endpoint {
         Route::Liveness | Route::Readiness => unreachable!("answered above"),
-        Route::Metrics => api::serve_metrics(request).await,
-        Route::Console => serve_console(request).await,
-        Route::ConsoleSession => open_or_close_session(request).await,
-        Route::ConsoleLine => run_line(request).await,
-        Route::OpenApi => api::serve_openapi(request).await,
-        Route::ListKeys => api::list_keys(request).await,
+        Route::Metrics => Box::pin(api::serve_metrics(request)).await,
+        Route::Console => Box::pin(serve_console(request)).await,
+        Route::ConsoleSession => Box::pin(open_or_close_session(request)).await,
+        Route::ConsoleLine => Box::pin(run_line(request)).await,
+        Route::OpenApi => Box::pin(api::serve_openapi(request)).await,
+        Route::ListKeys => Box::pin(api::list_keys(request)).await,
         Route::SingleKey => api::handle_key(request).await,
-        Route::Command => api::execute_commands(request).await,
-        Route::Subscribe => api::subscribe(request).await,
-        Route::Changes => api::stream_changes(request).await,
-    }
+        Route::Command => Box::pin(api::execute_commands(request)).await,
+        Route::Subscribe => Box::pin(api::subscribe(request)).await,
+        Route::Changes => Box::pin(api::stream_changes(request)).await,
+    };
+    Ok(response?.map(|body| body.with_permit(permit)))
 }
 
 #[cfg(test)]

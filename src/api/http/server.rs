@@ -118,8 +118,9 @@ impl Server {
             })
         });
         let drain_timeout = node.drain_timeout();
-        let state = Rc::new(HttpState::new(node, self.host_names));
-        let connections = ConnectionTable::new(descriptor_budget().http_connections());
+        let descriptors = descriptor_budget();
+        let state = Rc::new(HttpState::new(node, self.host_names, descriptors));
+        let connections = ConnectionTable::new(descriptors.http_connections());
         for listener in self.listeners {
             match tokio::net::TcpListener::from_std(listener) {
                 Ok(listener) => {
@@ -203,10 +204,7 @@ async fn handle_connection(
     // Setting these options fails if the client has already disconnected, which the first read reports.
     let _ = socket.set_nodelay(true);
     let _ = set_timeout(&socket, Duration::from_secs(HTTP_TCP_TIMEOUT_S));
-    let connection = ConnectionInfo {
-        address,
-        is_tls: tls_config.is_some(),
-    };
+    let connection = ConnectionInfo::new(address, tls_config.is_some());
     let Some(tls_config) = tls_config else {
         return serve_http(socket, connection, state, entry).await;
     };
@@ -224,8 +222,9 @@ async fn serve_http(
     state: Rc<HttpState>,
     entry: Rc<ConnectionEntry>,
 ) {
+    let (state, connection) = (&*state, &connection);
     let service = service_fn(|request| {
-        let (state, guard) = (state.clone(), entry.start_request());
+        let guard = entry.start_request();
         async move {
             let response = handle_request(state, connection, request).await;
             Ok::<_, !>(response.map(|payload| payload.with_request_guard(guard)))

@@ -1,19 +1,17 @@
 //! The in-process session that executes the commands of one HTTP request, authenticated as an ACL user.
 
-use std::cell::RefCell;
-use std::future::poll_fn;
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{OptionFuture, join, join3};
 
-use crate::api::embed::{Call, Error, Reply, Session};
-use crate::base::error::ErrorCode;
+use crate::api::embed::{Call, Calls, Session};
 use crate::data::acl::{DEFAULT_USER_NAME, Password, Permission, User};
-use crate::server::inprocess::PopTicket;
+use crate::net::resp::Args;
+use crate::server::inprocess::CommandList;
 
 use super::auth::{ClaimedIdentity, Credentials};
 use super::idempotency::{IdempotencyKey, RECEIPT_TTL};
@@ -28,27 +26,11 @@ pub const NO_PASSWORD: &str = "this user has no password, which remote clients n
 pub struct HttpSession<'s> {
     state: &'s HttpState,
     session: Session,
-    address: SocketAddr,
+    ip: IpAddr,
+    is_local: bool,
+    options: RequestOptions,
     /// The user name and password. `None` means the default user, which may still require a password.
     credentials: Option<[Vec<u8>; 2]>,
-}
-
-/// The pops whose elements a response will hold. They go back unless all of it is written to the client's socket.
-#[derive(Default)]
-pub struct ResponsePops(RefCell<Vec<PopTicket>>);
-
-impl ResponsePops {
-    /// Awaits a call whose reply becomes part of the response.
-    pub async fn await_reply(&self, call: Call) -> Result<Reply, Error> {
-        let mut call = call.for_remote_client();
-        let (reply, ticket) = poll_fn(|context| call.poll_with_ticket(context)).await?;
-        self.0.borrow_mut().extend(ticket);
-        Ok(reply)
-    }
-
-    pub fn into_tickets(self) -> Vec<PopTicket> {
-        self.0.into_inner()
-    }
 }
 
 /// One command of a transaction.
@@ -70,8 +52,26 @@ impl<'s> HttpSession<'s> {
         identity: ClaimedIdentity,
         options: RequestOptions,
     ) -> Result<HttpSession<'s>, HttpError> {
-        let address = identity.address;
-        let mut session = state.node.session().of_guest(&address.to_string());
+        let session = HttpSession::unconfirmed(state, identity, options, None).await?;
+        session.confirm().await?;
+        Ok(session)
+    }
+
+    /// The first half of [`HttpSession::open`]. `key` is that of the request, if it has only one.
+    ///
+    /// # Errors
+    /// A remote client has no credentials, or the token is no user's.
+    pub async fn unconfirmed(
+        state: &'s HttpState,
+        identity: ClaimedIdentity,
+        options: RequestOptions,
+        key: Option<&[u8]>,
+    ) -> Result<HttpSession<'s>, HttpError> {
+        let (connection, is_local) = (identity.connection, identity.is_local);
+        let mut session = state
+            .node
+            .session_for_request(key)
+            .of_shared_guest(connection.address);
         if let Some(level) = options.consistency {
             session = session.at(level);
         }
@@ -83,46 +83,68 @@ impl<'s> HttpSession<'s> {
             Some(Credentials::Bearer(token)) => {
                 Some([user_name_for_token(state, &session, &token).await?, token])
             }
-            None if identity.is_local => None,
+            None if is_local => None,
             None => {
                 return Err(noauth_error(
                     "remote clients must authenticate as a user with a password",
                 ));
             }
         };
-        if let Some([name, password]) = &credentials {
-            session.execute([b"AUTH", &name[..], password]).await?;
-            let users = state.node.users();
-            // Assume `nopass` for a user that is not yet in this node's snapshot of the ACL users.
-            let is_nopass = users
-                .get(name)
-                .is_none_or(|user| user.accepts_any_password());
-            if is_nopass && !identity.is_local {
-                return Err(noauth_error(NO_PASSWORD));
-            }
-        }
-        let session = HttpSession {
+        Ok(HttpSession {
             state,
             session,
-            address,
+            ip: connection.ip,
+            is_local,
+            options,
             credentials,
+        })
+    }
+
+    /// The second half of [`HttpSession::open`]. Its first poll sends all its commands, so reads can follow in the same
+    /// round trip. Their results must be discarded if this fails.
+    pub async fn confirm(&self) -> Result<(), HttpError> {
+        let options = self.options;
+        let login = self.credentials.as_ref();
+        let login = login.map(|[name, password]| self.execute(&[b"AUTH", &name[..], password]));
+        let select = (options.db != 0).then(|| self.execute(&["SELECT", &options.db.to_string()]));
+        let has_levels = options.consistency.is_some() || options.durability.is_some();
+        let levels = OptionFuture::from(has_levels.then(|| Box::pin(self.check_levels())));
+        let [login, select] = [login, select].map(OptionFuture::from);
+        let (login, select, levels) = join3(login, select, levels).await;
+        // Assume `nopass` for a user that is not yet in this node's snapshot of the ACL users.
+        let is_nopass = || {
+            let users = self.state.node.users();
+            (users.get(self.user_name())).is_none_or(|user| user.accepts_any_password())
         };
-        if let Some(level) = options.consistency {
-            session
-                .check_consistency_or_durability_permission("CONSISTENCY", &level.to_string())
+        if login.transpose()?.is_some() && !self.is_local && is_nopass() {
+            return Err(noauth_error(NO_PASSWORD));
+        }
+        levels.transpose()?;
+        select.transpose()?;
+        Ok(())
+    }
+
+    /// Whether this node's snapshot of the ACL users accepts the credentials. If not, nothing may run before
+    /// [`HttpSession::confirm`] has succeeded, since a failed `AUTH` leaves the session with the default user.
+    pub fn expects_login(&self) -> bool {
+        self.credentials.as_ref().is_none_or(|[name, password]| {
+            self.state.node.users().get(name).is_some_and(|user| {
+                (self.is_local || !user.accepts_any_password())
+                    && user.accepts_password(&Password::from_plaintext(password))
+            })
+        })
+    }
+
+    async fn check_levels(&self) -> Result<(), HttpError> {
+        if let Some(level) = self.options.consistency {
+            self.check_consistency_or_durability_permission("CONSISTENCY", &level.to_string())
                 .await?;
         }
-        if let Some(level) = options.durability {
-            session
-                .check_consistency_or_durability_permission("DURABILITY", level.name())
+        if let Some(level) = self.options.durability {
+            self.check_consistency_or_durability_permission("DURABILITY", level.name())
                 .await?;
         }
-        if options.db != 0 {
-            session
-                .execute(&["SELECT", &options.db.to_string()])
-                .await?;
-        }
-        Ok(session)
+        Ok(())
     }
 
     /// Checks that the user's ACL rules would allow choosing this consistency or durability level over RESP, with
@@ -208,23 +230,34 @@ impl<'s> HttpSession<'s> {
         self.session.execute(args)
     }
 
-    /// Executes a command without ACL checks.
-    pub fn execute_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
-        self.session.execute_freely(args)
+    /// Executes [plain](crate::server::inprocess::is_plain) commands as the user.
+    pub fn execute_plain(&self, commands: CommandList) -> Call {
+        self.session.execute_list(commands, false)
     }
 
-    /// Executes commands in order as the user, and returns their replies.
-    pub async fn execute_all(
-        &self,
-        commands: &[Vec<Vec<u8>>],
-        pops: &ResponsePops,
-    ) -> Vec<Result<Reply, Error>> {
-        join_all(
-            commands
-                .iter()
-                .map(|command| pops.await_reply(self.execute(command))),
-        )
-        .await
+    /// Executes any commands as the user.
+    pub fn execute_all<'a>(&self, commands: impl Iterator<Item = Args<'a>>) -> Calls {
+        (self.session).execute_all(commands.map(|args| args.iter_from(0)))
+    }
+
+    /// Executes a command that the server adds to the user's. Neither ACL rules nor `rename-command` apply to it.
+    pub fn execute_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+        self.session.execute_freely(args).ignoring_renames()
+    }
+
+    /// Whether the request's database is eventual. The core is asked only if it was the last time.
+    pub async fn is_known_to_be_eventual(&self) -> Result<bool, HttpError> {
+        Ok(self.state.was_eventual[self.options.db].get() && self.is_eventual().await?)
+    }
+
+    /// Asks the core whether the request's database is eventual, and discards a transaction that has failed to queue.
+    pub async fn is_eventual(&self) -> Result<bool, HttpError> {
+        let current = self.session.state().await?;
+        self.state.was_eventual[self.options.db].set(current.is_eventual);
+        if current.queued_count.is_some() {
+            self.execute_without_acl(&["DISCARD"]).await?;
+        }
+        Ok(current.is_eventual)
     }
 
     /// Where the reply to this user's request is stored. `key` is the request's first key.
@@ -232,28 +265,25 @@ impl<'s> HttpSession<'s> {
         header.receipt_key(self.user_name(), key)
     }
 
-    /// Executes the commands atomically, and returns one reply for each. With a `receipt`, they run at most once.
+    /// Executes the server's own `reads`, which are plain or a whole transaction, if the user may run `permitted`.
+    pub fn read_instead_of(&self, permitted: &[&[u8]], reads: CommandList) -> Call {
+        let call = self.session.execute_list(reads, true).ignoring_renames();
+        call.authorized_by(permitted)
+    }
+
+    /// Sends `MULTI` and queues the client's commands.
     ///
     /// # Errors
     /// A command is denied or invalid. Nothing is executed then.
-    pub async fn execute_transaction(
-        &self,
-        commands: &[TransactionCommand<'_>],
-        receipt: Option<&str>,
-    ) -> Result<Vec<Reply>, HttpError> {
-        self.queue_transaction(commands).await?;
-        let replies = self.exec_queued_transaction(receipt).await?;
-        replies.ok_or_else(|| {
-            ErrorCode::TryAgain
-                .with("the transaction was aborted")
-                .into()
-        })
+    pub async fn queue_user_transaction(&self, commands: &CommandList) -> Result<(), HttpError> {
+        let multi = self.execute_without_acl(&["MULTI"]);
+        let (multi, queued) = join(multi, self.execute_all(commands.iter())).await;
+        multi?;
+        queued.into_iter().try_for_each(|reply| reply.map(drop))?;
+        Ok(())
     }
 
-    /// Sends `MULTI` and queues the commands.
-    ///
-    /// # Errors
-    /// The same as for [`HttpSession::execute_transaction`].
+    /// Like [`HttpSession::queue_user_transaction`], with commands that the server adds.
     pub async fn queue_transaction(
         &self,
         commands: &[TransactionCommand<'_>],
@@ -262,29 +292,18 @@ impl<'s> HttpSession<'s> {
             TransactionCommand::User(args) => self.execute(args),
             TransactionCommand::Internal(args) => self.execute_without_acl(args),
         });
-        // If `MULTI` were unknown under that name, the commands would run one by one.
-        let multi = std::iter::once(self.execute_without_acl(&["MULTI"]).ignoring_renames());
-        let queued = join_all(multi.chain(commands)).await;
-        queued.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let multi = std::iter::once(self.execute_without_acl(&["MULTI"]));
+        let queued = Calls::new(multi.chain(commands).collect()).await;
+        queued.into_iter().try_for_each(|reply| reply.map(drop))?;
         Ok(())
     }
 
-    /// Runs `EXEC`, with `ONCE` if there is a `receipt`. Returns `None` if a watched key has changed, which aborts the
-    /// transaction.
-    ///
-    /// # Errors
-    /// The transaction failed, or its outcome is uncertain.
-    pub async fn exec_queued_transaction(
-        &self,
-        receipt: Option<&str>,
-    ) -> Result<Option<Vec<Reply>>, HttpError> {
-        let mut exec = self.execute_without_acl(&["EXEC"]).ignoring_renames();
-        if let Some(receipt) = receipt {
-            exec = exec.once(receipt, RECEIPT_TTL);
-        }
-        match exec.await? {
-            Reply::Array(replies) => Ok(Some(replies)),
-            _ => Ok(None),
+    /// The `EXEC` of the queued commands. With a `receipt`, they run at most once.
+    pub fn exec(&self, receipt: Option<&str>) -> Call {
+        let exec = self.execute_without_acl(&["EXEC"]);
+        match receipt {
+            Some(receipt) => exec.once(receipt, RECEIPT_TTL),
+            None => exec,
         }
     }
 
@@ -309,7 +328,7 @@ impl<'s> HttpSession<'s> {
     /// # Errors
     /// The process has no file descriptors left, apart from those reserved for the node's own use.
     pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
-        let socket = self.state.node.connect(&self.address.ip().to_string())?;
+        let socket = self.state.node.connect(&self.ip.to_string())?;
         if !crate::rt::descriptor_budget().is_below_reserve(socket.as_raw_fd(), 0) {
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }

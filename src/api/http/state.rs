@@ -1,13 +1,16 @@
 //! The state that all HTTP requests share.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::embed::{Node, Session};
-use crate::api::http::limits::{HTTP_BODY_BUDGET_BYTES, HTTP_CONCURRENCY_MAX};
+use crate::api::http::limits::{HTTP_BODY_BUDGET_BYTES, HTTP_SMALL_BODY_BYTES};
 use crate::base::config::Config;
+use crate::base::error::Unavailable;
+use crate::base::limits::{DATABASES, DescriptorBudget};
+use crate::server::inprocess::MemoryBudget;
 
 use super::session_table::SessionTable;
 
@@ -16,25 +19,48 @@ pub struct HttpState {
     pub node: Node,
     /// The host names that are accepted in the `Host` header.
     pub host_names: Vec<String>,
-    pub body_budget: BodyBudget,
-    /// Limits how many requests execute commands concurrently.
-    pub command_permits: Semaphore,
+    /// Shared by request bodies, replies and unsent response bodies.
+    pub body_budget: Arc<MemoryBudget>,
+    request_permits: Arc<Semaphore>,
+    long_request_permits: Arc<Semaphore>,
     pub console_sessions: RefCell<SessionTable<Session>>,
+    /// Whether each database was eventual when a session last asked.
+    pub was_eventual: [Cell<bool>; DATABASES],
     /// Whether a readiness probe (`/readyz`) has completed a linearizable read since startup, which proves that the
     /// node has caught up with the cluster.
     pub has_caught_up: Cell<bool>,
 }
 
 impl HttpState {
-    pub fn new(node: Node, host_names: Vec<String>) -> HttpState {
+    pub fn new(node: Node, host_names: Vec<String>, descriptors: DescriptorBudget) -> HttpState {
         HttpState {
             node,
             host_names,
-            body_budget: BodyBudget::default(),
-            command_permits: Semaphore::new(HTTP_CONCURRENCY_MAX),
+            body_budget: MemoryBudget::new(HTTP_BODY_BUDGET_BYTES, HTTP_SMALL_BODY_BYTES),
+            request_permits: Arc::new(Semaphore::new(descriptors.http_requests())),
+            long_request_permits: Arc::new(Semaphore::new(descriptors.http_long_requests())),
             console_sessions: RefCell::new(SessionTable::new()),
+            was_eventual: Default::default(),
             has_caught_up: Cell::new(false),
         }
+    }
+
+    /// Admits a request that is no health check. No request waits for a permit, since their holders may wait for long.
+    ///
+    /// # Errors
+    /// The remaining connections are kept for health checks.
+    pub fn admit_request(&self) -> Result<OwnedSemaphorePermit, Unavailable> {
+        let permit = self.request_permits.clone().try_acquire_owned();
+        permit.map_err(|_| Unavailable::Busy("too many HTTP requests are in progress"))
+    }
+
+    /// Lets an admitted request wait without a time limit.
+    ///
+    /// # Errors
+    /// The remaining connections are kept for other requests.
+    pub fn admit_long_request(&self) -> Result<OwnedSemaphorePermit, Unavailable> {
+        let permit = self.long_request_permits.clone().try_acquire_owned();
+        permit.map_err(|_| Unavailable::Busy("too many event streams and blocking commands"))
     }
 }
 
@@ -46,75 +72,4 @@ pub fn host_names(config: &Config) -> Vec<String> {
     let bound = config.bind().iter().chain(config.http_bind());
     names.extend(bound.map(|name| name.trim_start_matches('-').to_lowercase()));
     names
-}
-
-/// The memory budget that all requests share for request bodies and unsent response bodies. Holds the number of bytes
-/// currently reserved.
-#[derive(Clone, Default)]
-pub struct BodyBudget(Rc<Cell<usize>>);
-
-impl BodyBudget {
-    /// Reserves `bytes`. Returns `None` if that exceeds the budget, unless nothing else is reserved.
-    pub fn reserve(&self, bytes: usize) -> Option<BodyReservation> {
-        let reserved = self.0.get();
-        if reserved > 0 && reserved + bytes > HTTP_BODY_BUDGET_BYTES {
-            return None;
-        }
-        self.0.set(reserved + bytes);
-        Some(BodyReservation {
-            budget: self.clone(),
-            bytes,
-        })
-    }
-}
-
-/// Bytes reserved in the [`BodyBudget`], which are released on drop.
-pub struct BodyReservation {
-    budget: BodyBudget,
-    bytes: usize,
-}
-
-impl BodyReservation {
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Reserves `bytes` more. Returns whether that succeeded.
-    pub fn grow(&mut self, bytes: usize) -> bool {
-        let reserved = self.budget.0.get();
-        let is_sole_holder = reserved == self.bytes;
-        if !is_sole_holder && reserved + bytes > HTTP_BODY_BUDGET_BYTES {
-            return false;
-        }
-        self.budget.0.set(reserved + bytes);
-        self.bytes += bytes;
-        true
-    }
-}
-
-impl Drop for BodyReservation {
-    fn drop(&mut self) {
-        self.budget.0.set(self.budget.0.get() - self.bytes);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_sole_reservation_may_exceed_the_budget() {
-        let budget = BodyBudget::default();
-        let mut large = budget.reserve(HTTP_BODY_BUDGET_BYTES).unwrap();
-        assert!(large.grow(7));
-        assert!(budget.reserve(1).is_none());
-        drop(large);
-        let mut small = budget.reserve(1).unwrap();
-        let other = budget.reserve(1).unwrap();
-        assert!(!small.grow(HTTP_BODY_BUDGET_BYTES));
-        drop(other);
-        assert!(small.grow(HTTP_BODY_BUDGET_BYTES));
-        drop(small);
-        assert_eq!(budget.0.get(), 0);
-    }
 }

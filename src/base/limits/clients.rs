@@ -15,11 +15,25 @@ pub const SILENT_NODE_QUERY_TIMEOUT_MS: u64 = 50;
 /// How long a node tries to catch up with its log, and then how long its shards may take to apply it.
 pub const NODE_CATCH_UP_MS: u64 = 400;
 
-/// How long `CLIENT KILL` and the first split wait for the requests that clients have in flight.
+/// How long a revocation and the first split wait for the requests that clients have in flight.
 pub const CLIENT_DRAIN_MS: u64 = 800;
 
 const _: () = assert!(2 * NODE_CATCH_UP_MS < NODE_QUERY_TIMEOUT_MS);
 const _: () = assert!(CLIENT_DRAIN_MS < NODE_QUERY_TIMEOUT_MS);
+
+/// For how long a revocation keeps its lock and holds back scripts at most. Settling a change of the users takes a lease
+/// period if a node has just failed.
+pub const REVOCATION_LOCK_MS: u64 = super::USER_LEASE_MS + 1000;
+
+/// Once a revocation has had the lock for this long, the others stop waiting for it, so that their errors in an outage
+/// still come within 5 s.
+pub const REVOCATION_OVERDUE_MS: u64 = 1400;
+
+/// How long a node delays its response to a request for that lock while another has it.
+pub const REVOCATION_LOCK_POLL_MS: u64 = NODE_QUERY_TIMEOUT_MS / 2;
+
+/// A connection gives the lock back if its command has not been dispatched for this long.
+pub const REVOCATION_LOCK_UNUSED_MS: u64 = 250;
 
 /// How long `CLIENT PAUSE` lets a node finish its writes in flight. They may wait for an election or a lock.
 pub const PAUSE_DRAIN_MS: u64 = 3000;

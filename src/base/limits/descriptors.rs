@@ -21,9 +21,9 @@ const DESCRIPTORS_PER_CORE: usize = 8;
 /// for another event-loop thread.
 pub const DESCRIPTORS_FOR_HEALTH_PROBES: usize = 4;
 
-/// The maximum number of concurrent HTTP connections. Each takes about 10 KB; a browser opens six. At the limit, a new
-/// connection evicts the one that has been idle longest.
-pub const HTTP_CONNECTIONS_MAX: usize = 1024;
+/// The maximum number of HTTP requests that may wait without a time limit: event streams and blocking commands. A
+/// connection takes about 10 KB.
+pub const HTTP_LONG_REQUESTS_MAX: usize = 1024;
 
 /// The maximum number of connections that one listener accepts per event-loop iteration: enough to accept many clients
 /// that reconnect at once within a few iterations.
@@ -47,15 +47,26 @@ impl DescriptorBudget {
         descriptor as usize + spare + self.reserve_size() < self.limit
     }
 
-    /// Maximum number of concurrent HTTP connections.
-    pub fn http_connections(self) -> usize {
-        HTTP_CONNECTIONS_MAX.min(self.limit / 8)
+    /// Maximum number of HTTP event streams and blocking commands.
+    pub fn http_long_requests(self) -> usize {
+        HTTP_LONG_REQUESTS_MAX.min(self.limit / 8)
     }
 
-    /// The number of descriptors that HTTP connections may use: two each, because an HTTP pub/sub subscriber also holds
-    /// one end of a socket pair. The other end counts as a RESP client.
+    /// Maximum number of HTTP requests other than health checks. Long ones leave an eighth more to the others.
+    pub fn http_requests(self) -> usize {
+        self.http_long_requests() + self.http_long_requests().div_ceil(8)
+    }
+
+    /// Maximum number of HTTP connections. At the limit, a new one evicts the one that has been idle longest. Other
+    /// requests cannot occupy all of them, so a health check always gets in.
+    pub fn http_connections(self) -> usize {
+        self.http_requests() + self.http_long_requests().div_ceil(8)
+    }
+
+    /// The number of descriptors that HTTP connections may use. A pub/sub subscriber also holds one end of a socket
+    /// pair, whose other end counts as a RESP client.
     pub fn http_descriptors(self) -> usize {
-        2 * self.http_connections()
+        self.http_connections() + self.http_long_requests()
     }
 
     /// Maximum number of concurrent TLS handshakes with clients.

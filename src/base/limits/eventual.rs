@@ -8,11 +8,11 @@
 pub const EVENTUAL_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The number of keys that one sweep step visits, which takes about 0.1 ms. Also the minimum number of tombstones that
-/// one garbage collection step visits.
+/// garbage collection visits per tick.
 pub const EVENTUAL_SWEEP_STEP_KEYS: usize = 500;
 
-/// The maximum number of tombstones that one garbage collection step visits, which takes a few milliseconds.
-pub const EVENTUAL_GC_STEP_TOMBSTONES_MAX: usize = 20_000;
+/// The maximum number of tombstones that one garbage collection step visits, which takes under a millisecond.
+pub const EVENTUAL_GC_STEP_TOMBSTONES_MAX: usize = 2000;
 
 /// Eviction does not shrink the eventual databases below `maxmemory` divided by this, even if the Raft-replicated
 /// databases fill the memory.
@@ -30,6 +30,19 @@ pub const EVENTUAL_EVICTION_STEP_KEYS_MAX: usize = 2000;
 /// The minimum age at which a tombstone may be collected, so that new writes get a later timestamp than the tombstone
 /// on every node despite clock skew.
 pub const EVENTUAL_TOMBSTONE_AGE_MS_MIN: u64 = if cfg!(feature = "sim") { 500 } else { 10_000 };
+
+/// By how much the time of two nodes that reach each other may differ. It is also the minimum age of a collected
+/// tombstone while memory is short.
+pub const EVENTUAL_CLOCK_ERROR_MS: u64 = if cfg!(feature = "sim") { 500 } else { 1000 };
+
+/// How long a core of a stopping node waits for another one that does not respond, and may have failed.
+pub const EVENTUAL_FINAL_SYNC_STALL_MS: u64 = 4000;
+
+/// How long a stopping node waits for the last changes of its peers. Without them, its counters take more memory.
+pub const EVENTUAL_FINAL_SYNC_RECEIVE_MS: u64 = 250;
+
+/// For this long after its last peer was removed, a node still accepts that peer's last changes, and so keeps tombstones.
+pub const EVENTUAL_REMOVED_PEER_MS: u64 = 30_000;
 
 /// The bytes of changed data that one event-loop iteration serializes for replication: about 0.5 ms of work.
 pub const EVENTUAL_REPLICATION_STEP_BYTES: usize = 128 * 1024;
@@ -61,14 +74,9 @@ pub const EVENTUAL_ANTI_ENTROPY_PAUSE_MS: u64 = 5;
 /// The rate limit for data that anti-entropy sends and fetches: 32 MB/s.
 pub const EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS: usize = 32 * 1024;
 
-/// How long a node may be unreachable before the others collect tombstones that it has not received: one day, or less
-/// in the simulator.
-pub const EVENTUAL_UNREACHABLE_MS_MAX: u64 = if cfg!(feature = "sim") {
-    8000
-} else {
-    24 * 60 * 60 * 1000
-};
+/// The memory that a node's tombstones may take, enough for a million. Beyond that, some are dropped even
+/// while a node is unreachable.
+pub const EVENTUAL_TOMBSTONE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// The maximum number of tombstones that a node retains: about 64 MB. Beyond that, older ones are collected even while
-/// a node is unreachable.
-pub const EVENTUAL_TOMBSTONES_MAX: usize = 1 << 20;
+/// Nor may they take more than `maxmemory` divided by this.
+pub const EVENTUAL_TOMBSTONE_MEMORY_DIVISOR: u64 = 16;

@@ -100,3 +100,9 @@ pub const SCRIPT_GROWTH_DECAY_DIVISOR: usize = 16;
 
 /// The number of estimates that a node's scripts share. It is also the most first runs that other scripts wait for.
 pub const SCRIPT_GROWTH_SLOTS: usize = 1024;
+
+/// One eviction takes 1/128 of a typed map's entries, but at least one, and at most these many, or these many bytes.
+/// So the excess is small, and a search that selects the same map again and again stays near a millisecond.
+pub const MAP_EVICTION_DIVISOR: usize = 128;
+pub const MAP_EVICTION_ENTRIES_MAX: usize = 64;
+pub const MAP_EVICTION_BYTES_MAX: usize = 64 * 1024;

@@ -29,7 +29,7 @@ pub const FORWARD_BACKOFF_MS_MIN: u64 = 2;
 pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
 
 /// The base timeout of a forwarding RPC. It is long enough that the receiving group's own request timeout expires
-/// first, unless that group is running a long script.
+/// first. It starts again whenever that group is known to be working.
 pub const FORWARD_TIMEOUT_MS: u64 = 30_000;
 /// The assumed throughput of forwarding: an RPC's timeout is extended by 1 ms for every this many bytes.
 pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
@@ -51,6 +51,9 @@ pub const KEYSPACE_WALK_STEP_KEYS_MAX: u64 = 2000;
 /// The fewest keys that each shard visits for one `SCAN`, unless `COUNT` is lower. The scan advances only as far as its
 /// slowest shard, which with fewer keys and many shards would be almost nowhere.
 pub const SCAN_SHARD_KEYS_MIN: usize = 4;
+
+/// A scan looks at the clock after matching this many bytes of keys: some milliseconds with the costliest pattern.
+pub const SCAN_CHECK_BYTES: usize = 32 * 1024;
 
 /// How long the source of an event stream holds a poll while it has no events. The empty response is its heartbeat.
 pub const EVENT_POLL_MS: u64 = 250;
@@ -74,7 +77,7 @@ pub const REMOTE_WAIT_RETRY_MS: u64 = 100;
 /// How long a blocking command over several slots waits for a silent group, before it takes its other keys out of order.
 pub const REMOTE_WAIT_ORDER_MS: u64 = 1000;
 
-/// How long a request for an unknown script waits for the groups that may have it, and then for its own to cache it.
+/// How long a request for an unknown script waits for a silent group that may have it, or that is to cache it.
 pub const SCRIPT_LOOKUP_MS: u64 = 1000;
 
 /// A blocking command over several slots becomes one command for each key, each with a copy of the options. These bound
@@ -221,6 +224,14 @@ pub const GROUP_RANGES_MAX: usize = 20;
 /// How long a group waits for the coordinator of a transaction that has locked some of its slots, before it asks for the
 /// decision. With an election before it, it stays below the default `no-quorum-timeout`.
 pub const LOCK_TIMEOUT_MS: u64 = 1000;
+
+/// After how long a waiting command makes its node ask whether the group is working, and how often it asks again. Several
+/// questions fit into the shortest timeout that the answer restarts.
+pub const LIVENESS_POLL_MS: u64 = 200;
+
+const _: () = assert!(4 * LIVENESS_POLL_MS <= super::NO_QUORUM_TIMEOUT_MS_MIN as u64);
+const _: () = assert!(4 * LIVENESS_POLL_MS <= REMOTE_WAIT_ORDER_MS);
+const _: () = assert!(4 * LIVENESS_POLL_MS <= SCRIPT_LOOKUP_MS);
 
 /// How long a node prepares participants one at a time, after it has prepared them at once and met a lock.
 pub const CONTENTION_MS: u64 = 200;

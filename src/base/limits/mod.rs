@@ -354,6 +354,9 @@ pub const INPROCESS_CALLS_IN_FLIGHT_MAX: usize = REPLIES_OUTSTANDING_MAX;
 /// The maximum number of in-process calls that a core dequeues per iteration, which keeps an iteration at 1 to 2 ms.
 pub const INPROCESS_CALLS_PER_ITERATION_MAX: usize = 1024;
 
+/// The size up to which the commands of an in-process batch share a call. Their buffer is copied as it grows.
+pub const INPROCESS_SHARED_CALL_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// The maximum number of embedding API sessions per core. The application holds a handle for each, so a higher number
 /// indicates a leak.
 pub const INPROCESS_SESSIONS_MAX: usize = 1 << 20;
@@ -363,6 +366,9 @@ const _: () = assert!(INPROCESS_CALLS_IN_FLIGHT_MAX + INPROCESS_SESSIONS_MAX < 1
 /// The maximum number of one session's in-process calls that are dequeued but not yet dispatched: enough for an
 /// iteration, and few enough that dropping a future usually still cancels its call.
 pub const SESSION_CALLS_DEQUEUED_MAX: usize = 1024;
+
+/// The capacity that a session's reply buffer keeps after large replies. No memory budget counts it.
+pub const SESSION_OUTPUT_BYTES_RETAINED: usize = 64 * 1024;
 
 /// The number of keys that a shard checks for expiry per iteration, and so the most that it proposes to remove.
 /// Checking that many keys takes well under a millisecond, and so does removing them.
@@ -489,6 +495,12 @@ pub const MEMBERSHIP_CHANGE_MS_MAX: u64 = 10_000;
 
 /// Maximum nesting of `include`, which also stops cycles.
 pub const INCLUDE_DEPTH_MAX: usize = 16;
+
+/// Maximum nesting depth of a reply that is decoded, which bounds the recursion. The deepest reply of this server is
+/// that of a script or of `JSON.RESP`, in a transaction.
+pub const REPLY_DEPTH_MAX: usize = JSON_DEPTH_MAX + 8;
+
+const _: () = assert!(SCRIPT_REPLY_DEPTH_MAX <= JSON_DEPTH_MAX);
 
 /// The maximum number of invalid configuration lines that one error message lists. If the path names an unrelated file,
 /// every line is invalid.

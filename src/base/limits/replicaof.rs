@@ -6,6 +6,9 @@ use super::{ARGS_MAX_VERSION_1, RDB_PART_BYTES, REQUEST_BYTES_MAX};
 /// another request, which adds some overhead.
 pub const SOURCE_COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX - RDB_PART_BYTES;
 
+/// The size at which a transaction of the source is divided, because that request can hold no more.
+pub const SOURCE_BATCH_BYTES_MAX: usize = SOURCE_COMMAND_BYTES_MAX;
+
 /// The maximum number of the source's commands that are wrapped in one request at cluster version 1 (the oldest feature
 /// level that a cluster's members can agree on). Each command, and each reason for dropping a write that cannot be
 /// applied, counts against that version's limit on arguments per request.

@@ -268,6 +268,25 @@ impl Context<'_> {
         database.restore_access_clock(key, idle_s, frequency, self.now_ms);
     }
 
+    /// Runs `change` such that eviction ranks `key` as it did before.
+    pub fn keeping_access_clock<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let clock = self
+            .dataset
+            .keyspace
+            .db(self.db)
+            .effective_access_clock(key, self.now_ms);
+        let result = change(self);
+        self.dataset
+            .keyspace
+            .db_mut(self.db)
+            .set_access_clock(key, clock);
+        result
+    }
+
     pub fn count_expired_fields(&self, count: usize) {
         self.dataset.keyspace.db(self.db).add_expired_fields(count);
     }

@@ -176,6 +176,7 @@ fn random_restore_command(fixture: &mut Fixture, rng: &mut Rng) -> Vec<Vec<u8>> 
 fn check_rare_writes() -> BTreeSet<String> {
     let (mut fixture, mut replica, mut reported) =
         (Fixture::new(), Replica::new(), BTreeSet::new());
+    fixture.is_map_write = true;
     for line in [
         "SET a v EX 100",
         "PERSIST a",
@@ -188,10 +189,15 @@ fn check_rare_writes() -> BTreeSet<String> {
         "DEL a",
         "BF.ADD a x",
         "BF.LOADCHUNK a 4 abc",
+        "DEL a",
+        "HSET a x 1 y 2",
+        "__HEVICT a x none",
+        "__HEVICT a y",
     ] {
         let words: Vec<Vec<u8>> = line.split(' ').map(Into::into).collect();
         if run_and_check_changes(&mut fixture, &words) {
-            reported.insert(with_args(&words, resolve).unwrap().name.to_string());
+            let spec = with_args(&words, super::resolve_command);
+            reported.insert(spec.unwrap().name.to_string());
         }
         replica.replay(&fixture, &words);
     }

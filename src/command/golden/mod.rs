@@ -56,6 +56,8 @@ pub(crate) struct Fixture {
     pub now_ms: u64,
     /// Whether commands run as if they came from a replication stream or an AOF.
     pub is_from_source: bool,
+    /// Whether the commands are those of a typed map.
+    pub is_map_write: bool,
     /// The number of commands run so far. It stands in for the log position, which changed keys get as their version.
     pub log_position: u64,
     pub protocol: Protocol,
@@ -97,6 +99,7 @@ impl Fixture {
             db: 0,
             now_ms: DEFAULT_NOW_MS,
             is_from_source: false,
+            is_map_write: false,
             log_position: 0,
             protocol: Protocol::Resp2,
             shard: 0,
@@ -162,6 +165,7 @@ impl Fixture {
             is_legacy: false,
             is_origin: true,
             is_no_touch: false,
+            is_map_write: self.is_map_write,
             script_mode: Default::default(),
             in_script: false,
             may_caller_write: false,

@@ -149,3 +149,16 @@ fn a_flush_changes_the_version_of_an_absent_key_only_before_cluster_version_4() 
         assert_eq!(absent != 0, is_changed, "{version}");
     }
 }
+
+#[test]
+fn swapdb_changes_the_version_of_a_key_from_cluster_version_5_on() {
+    for (version, is_changed) in [(version::FOURTH, false), (version::FIFTH, true)] {
+        let mut fixture = Fixture::at_version(version);
+        run(&mut fixture, "SET k 1");
+        let before = run(&mut fixture, "OBJECT VERSION k");
+        run(&mut fixture, "SWAPDB 0 1");
+        run(&mut fixture, "SWAPDB 0 1");
+        let after = run(&mut fixture, "OBJECT VERSION k");
+        assert_eq!(after != before, is_changed, "{version}");
+    }
+}

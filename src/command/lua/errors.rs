@@ -1,6 +1,6 @@
 //! Script errors, as Lua values and as replies to clients.
 
-use crate::net::resp::{Error, format_double};
+use crate::net::resp::{Error, GARBLED_NAN, format_double};
 
 use super::ffi::{Lua, LuaType};
 use super::interface::Limits;
@@ -134,6 +134,8 @@ impl ScriptFailure {
     pub fn from_stack(lua: Lua, index: i32) -> ScriptFailure {
         let text = |index| match lua.type_of(index) {
             LuaType::String => Some(lossy_string(lua.bytes(index).unwrap_or_default())),
+            // A receipt can store the error, so its text must not change.
+            LuaType::Number if lua.to_number(index).is_nan() => Some(GARBLED_NAN.into()),
             LuaType::Number => Some(format_double(lua.to_number(index))),
             _ => None,
         };

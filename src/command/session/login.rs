@@ -39,6 +39,14 @@ impl Login {
         }
     }
 
+    /// The server's login for an `EXEC` of commands that this login's user has queued, and which are checked against it.
+    pub fn for_internal_exec(&self) -> Login {
+        Login {
+            is_internal: true,
+            ..self.without_acl_checks()
+        }
+    }
+
     /// Whether requests skip ACL checks.
     #[inline]
     pub fn is_unrestricted(&self) -> bool {

@@ -63,6 +63,10 @@ pub struct Session {
     pub is_no_evict: bool,
     /// `CLIENT NO-TOUCH`: reads do not update the keys' LRU or LFU clocks.
     pub is_no_touch: bool,
+    /// The request is a write of an embedding application's typed map.
+    pub is_map_write: bool,
+    /// The connection's last write has changed an eventual database, so `WAIT` cannot tell who has it.
+    pub is_last_write_eventual: bool,
     pub transaction: Option<Transaction>,
     /// The version of each watched key, by database and key.
     pub watched_keys: BTreeMap<(u8, Vec<u8>), u64>,
@@ -187,10 +191,13 @@ pub struct Transaction {
     /// The queued commands in order, each in the binary encoding of the Raft log (`command/mutation.rs`).
     pub queued_commands: VecDeque<Vec<u8>>,
     pub queued_bytes: usize,
+    /// The positions of the commands that the server has queued in a user's session, ascending. No ACL applies to them.
+    pub internal_positions: Vec<usize>,
     /// A command was rejected while queueing, so `EXEC` will abort.
     pub has_queue_error: bool,
     /// Whether any queued command writes.
     pub has_writes: bool,
+    pub has_flushall: bool,
     /// The same, but a script that declares `no-writes` does not count. Such a transaction waits for a pause.
     pub is_pausable: bool,
     /// Whether any queued command may allocate memory.
@@ -322,6 +329,21 @@ impl Session {
             .as_ref()
             .map(|transaction| &transaction.phase);
         phase.is_some_and(|phase| !matches!(phase, ExecPhase::Queueing))
+    }
+
+    /// Makes `EXEC` discard the open transaction, if there is one.
+    pub fn fail_transaction(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.has_queue_error = true;
+        }
+    }
+
+    /// Ends the transaction whose `EXEC` was refused, so that later commands are not queued in it.
+    #[cold]
+    pub fn discard_refused_transaction(&mut self) {
+        if !self.is_exec_in_progress() && self.transaction.take().is_some() {
+            self.unwatch();
+        }
     }
 
     /// Adds a key that `watched_bytes` already counts. One that is watched already keeps its first version.

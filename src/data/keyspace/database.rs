@@ -220,6 +220,24 @@ impl Database {
                 frequency.map(|counter| AccessClock::from_frequency(now_ms, counter))
             }
         };
+        self.set_access_clock(key, clock);
+    }
+
+    /// A clock that ranks `key` for eviction as it ranks now, even if it has none. `None` if accesses are not tracked.
+    pub fn effective_access_clock(&self, key: &[u8], now_ms: u64) -> Option<AccessClock> {
+        let own = self.table.get(self.table.hash(key), key)?.clock();
+        match self.access_tracker.tracking() {
+            AccessTracking::Off => None,
+            AccessTracking::Recency => {
+                own.or(Some(AccessClock::from_idle_time(now_ms, 30 * 86_400)))
+            }
+            AccessTracking::Frequency { .. } => (own.or_else(|| self.assumed_clock(now_ms)))
+                .or(Some(AccessClock::from_frequency(now_ms, 0))),
+        }
+    }
+
+    /// Does nothing without a `clock`.
+    pub fn set_access_clock(&mut self, key: &[u8], clock: Option<AccessClock>) {
         if let Some(clock) = clock
             && let Some(mut entry) = self.table.slot(self.table.hash(key), key)
         {
@@ -497,13 +515,16 @@ impl Database {
         let hash = self.table.hash(key);
         let removed = self.tombstones.slot_version(slot_of(key));
         match self.table.get(hash, key) {
-            // `last_flush_version` is that of the last `clear` or `SWAPDB`. An entry can be older only after `SWAPDB`.
-            Some(entry) if !entry.is_expired(now_ms) => {
-                entry.version().max(self.tombstones.last_flush_version())
-            }
+            Some(entry) if !entry.is_expired(now_ms) => self.version_of_entry(entry),
             Some(entry) => later_version(removed, expired_version(entry.version())),
             None => removed,
         }
+    }
+
+    /// The [version](Database::version_of) of an unexpired entry of this database.
+    pub fn version_of_entry(&self, entry: EntryRef<'_>) -> u64 {
+        // `last_flush_version` is that of the last `clear` or `SWAPDB`. An entry can be older only after `SWAPDB`.
+        entry.version().max(self.tombstones.last_flush_version())
     }
 
     /// Whether `key` is absent, and has been so since its [version](Database::version_of) was `watched`. May return

@@ -4,6 +4,9 @@
 //! This module removes nothing: evictions go through the Raft log. A key is not selected again while its eviction may
 //! still be waiting to be applied. A receipt of `WITH ONCE` is never selected: without it, a retry would run again.
 //!
+//! A typed map ranks like any key, but gives up only a few entries each time that it is selected. One map can
+//! hold most of the memory, and samples may miss it among receipts, so the pool remembers the last one.
+//!
 //! Keys that cannot be selected do not count towards a sample, so they make a search longer but not worse. A search
 //! does bounded work, and the next one continues it.
 
@@ -12,9 +15,9 @@ use foldhash::HashMap;
 use crate::base::config::{Eviction, EvictionOrder, Policy};
 use crate::base::limits::{
     EVICTION_CANDIDATE_TTL_MS, EVICTION_SAMPLE_PASSES, EVICTION_SAMPLES_TTL_MS, EVICTION_SCAN_KEYS,
-    EVICTION_SURVEY_KEYS,
+    EVICTION_SURVEY_KEYS, MAP_EVICTION_BYTES_MAX, MAP_EVICTION_DIVISOR, MAP_EVICTION_ENTRIES_MAX,
 };
-use crate::data::value::{Receipt, StringRef};
+use crate::data::value::{Hash, Receipt, StringRef};
 
 use super::{AccessClock, Database, EntryRef, Hash64, Keyspace};
 
@@ -31,6 +34,8 @@ pub struct Victim {
     pub bytes: u64,
     pub version: u64,
     pub key: Box<[u8]>,
+    /// Empty, unless only these entries of a typed map are evicted.
+    pub fields: Vec<Box<[u8]>>,
 }
 
 /// The result of one search for keys to evict.
@@ -84,6 +89,8 @@ pub struct EvictionPool {
     sampled_since_selectable: usize,
     /// The keys that were sampled since the last one that was no receipt.
     sampled_since_evictable: usize,
+    /// The typed map that was sampled last, by database and key hash.
+    last_map: Option<(u8, Hash64)>,
     searched_at_ms: u64,
     policy: Option<Policy>,
 }
@@ -103,15 +110,26 @@ struct PendingEviction {
 
 impl EvictionPool {
     /// Discards what earlier searches have sampled if it is outdated.
-    fn start_search(&mut self, policy: Policy, now_ms: u64) {
+    fn start_search(&mut self, policy: Policy, reselects: bool, now_ms: u64) {
         let pause_ms = now_ms.abs_diff(self.searched_at_ms);
         if self.policy != Some(policy) || pause_ms > EVICTION_SAMPLES_TTL_MS {
             *self = EvictionPool {
                 policy: Some(policy),
+                last_map: self.last_map,
                 ..EvictionPool::default()
             };
         }
+        if reselects {
+            self.pending_evictions.clear();
+        }
         self.searched_at_ms = now_ms;
+    }
+
+    /// Records whether the searches so far have sampled `key_count` keys often enough to give up.
+    fn conclude(&self, victims: &mut Victims, key_count: usize) {
+        let conclusive = (EVICTION_SAMPLE_PASSES * key_count).max(EVICTION_SCAN_KEYS / 2);
+        victims.no_evictable_keys = self.sampled_since_evictable >= conclusive;
+        victims.may_find_more = self.sampled_since_selectable < conclusive;
     }
 
     /// Adds a sampled key to the candidates if it can be selected, and then returns its score.
@@ -127,6 +145,9 @@ impl EvictionPool {
         }
         self.sampled_since_evictable = 0;
         let hash = database.table().hash(entry.key());
+        if divisible_map(entry).is_some() {
+            self.last_map = Some((db, hash));
+        }
         if self.pending_evictions.contains_key(&(db, hash)) || !is_served(entry.key()) {
             return None;
         }
@@ -182,11 +203,12 @@ impl Keyspace {
         let Some(policy) = eviction.policy else {
             return victims;
         };
-        pool.start_search(policy, now_ms);
-        if search.reselects {
-            pool.pending_evictions.clear();
-        }
+        pool.start_search(policy, search.reselects, now_ms);
         self.prune_pending_evictions(pool, now_ms);
+        if self.is_last_map_lent(pool) {
+            victims.may_find_more = true;
+            return victims;
+        }
         let count = |db: &Database| match policy.volatile {
             true => db.volatile_keys(),
             false => db.len(),
@@ -229,7 +251,21 @@ impl Keyspace {
             }
             if pool.sampled_for_next >= samples && victims.keys.len() < search.key_count {
                 pool.sampled_for_next %= samples;
-                let victim = self.select_best(pool, scorer, search.score_min, &is_served);
+                let pick = |map: &Hash| pick_map_entries(map, samples, &mut next_seed);
+                let victim = self.select_best(pool, scorer, search.score_min, &is_served, pick);
+                victims.keys.extend(victim);
+            }
+        }
+        let map = self.last_sampled_map(pool, policy);
+        if let Some((db, entry)) = map.filter(|_| victims.keys.is_empty()) {
+            let database = self.db(db.into());
+            let score = || scorer.score(database, entry, next_seed());
+            let score = pool.add_sample((db, database), entry, &is_served, score);
+            scores.extend(score.filter(|_| scores.len() < survey_len));
+            selectable_count += usize::from(score.is_some());
+            if search.key_count > 0 {
+                let pick = |map: &Hash| pick_map_entries(map, samples, &mut next_seed);
+                let victim = self.select_best(pool, scorer, search.score_min, &is_served, pick);
                 victims.keys.extend(victim);
             }
         }
@@ -240,11 +276,28 @@ impl Keyspace {
             key_count: (all * selectable_count).div_ceil(sampled_count.max(1)) as u64,
             scores,
         };
-        let conclusive = (EVICTION_SAMPLE_PASSES * all).max(EVICTION_SCAN_KEYS / 2);
-        victims.no_evictable_keys = pool.sampled_since_evictable >= conclusive;
-        victims.has_mostly_receipts = 2 * receipt_count > sampled_count;
-        victims.may_find_more = pool.sampled_since_selectable < conclusive;
+        victims.has_mostly_receipts = 2 * receipt_count > sampled_count && map.is_none();
+        pool.conclude(&mut victims, all);
         victims
+    }
+
+    /// Whether another shard may have borrowed the pool's last map, as to write it together with a receipt. Forgets a
+    /// map that is gone.
+    fn is_last_map_lent(&self, pool: &mut EvictionPool) -> bool {
+        let is_missing = |(db, hash): &mut (u8, Hash64)| self.entry_by_hash(*db, *hash).is_none();
+        if !self.has_lent_slots() {
+            pool.last_map.take_if(is_missing);
+            return false;
+        }
+        pool.last_map.as_mut().is_some_and(is_missing)
+    }
+
+    /// The pool's last map and its database, if `policy` can still take entries from it.
+    fn last_sampled_map(&self, pool: &EvictionPool, policy: Policy) -> Option<(u8, EntryRef<'_>)> {
+        let (db, hash) = pool.last_map?;
+        let entry = self.entry_by_hash(db, hash)?;
+        let is_evictable = !policy.volatile || entry.expires_at_ms() != 0;
+        (is_evictable && divisible_map(entry).is_some()).then_some((db, entry))
     }
 
     /// Takes the best candidate from the pool, and selects it unless it has become worse or is below `score_min`.
@@ -254,6 +307,7 @@ impl Keyspace {
         scorer: Scorer,
         score_min: u64,
         is_served: impl Fn(&[u8]) -> bool,
+        pick_entries: impl FnOnce(&Hash) -> (Vec<Box<[u8]>>, usize),
     ) -> Option<Victim> {
         let candidate = pool.candidates.pop()?;
         let Candidate { db, hash, .. } = candidate;
@@ -269,13 +323,22 @@ impl Keyspace {
             version,
             selected_at_ms,
         };
-        pool.pending_evictions.insert((db, hash), pending);
+        let map = divisible_map(entry);
+        let (fields, bytes) = map.map_or((Vec::new(), entry.allocated_bytes()), pick_entries);
+        // A map may have to give up more entries before these are gone.
+        if fields.is_empty() {
+            pool.pending_evictions.insert((db, hash), pending);
+        } else if scorer.policy.order != EvictionOrder::Random {
+            // It is still the best candidate, and the next sample may miss it.
+            pool.candidates.push(candidate);
+        }
         Some(Victim {
             score,
             db,
-            bytes: entry.allocated_bytes() as u64,
+            bytes: bytes as u64,
             version,
             key: entry.key().into(),
+            fields,
         })
     }
 
@@ -292,6 +355,38 @@ impl Keyspace {
     fn entry_by_hash(&self, db: u8, hash: Hash64) -> Option<EntryRef<'_>> {
         self.db(db.into()).table().find(hash, |_| true)
     }
+}
+
+/// The entry's typed map, if it is one that eviction takes single entries from.
+fn divisible_map(entry: EntryRef<'_>) -> Option<&Hash> {
+    entry
+        .read::<Hash>()
+        .filter(|map| map.is_map() && map.len() > 1)
+}
+
+/// Picks entries of a typed map, and returns their fields and the memory that they take. Entries have no access clocks,
+/// so each is the first to expire among `samples` random ones.
+fn pick_map_entries(
+    map: &Hash,
+    samples: usize,
+    mut next_seed: impl FnMut() -> u64,
+) -> (Vec<Box<[u8]>>, usize) {
+    let count = (map.len() / MAP_EVICTION_DIVISOR).clamp(1, MAP_EVICTION_ENTRIES_MAX);
+    let samples = map.next_expiry_ms().map_or(1, |_| samples);
+    let (mut fields, mut bytes) = (Vec::<Box<[u8]>>::new(), 0);
+    for _ in 0..count {
+        let sample = (0..samples).filter_map(|_| map.get_index(next_seed() as usize % map.len()));
+        let first = sample.min_by_key(|(field, _)| map.expiry_ms(field).unwrap_or(u64::MAX));
+        if let Some((field, value)) = first
+            && bytes < MAP_EVICTION_BYTES_MAX
+            && fields.iter().all(|picked| **picked != *field)
+        {
+            fields.push(field.into());
+            // With its place in the hash's index.
+            bytes += field.len() + value.len() + 3 * size_of::<usize>();
+        }
+    }
+    (fields, bytes)
 }
 
 fn is_receipt(entry: EntryRef<'_>) -> bool {

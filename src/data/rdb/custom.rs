@@ -47,3 +47,16 @@ pub fn custom_load_error(content: &[u8]) -> Option<String> {
     fields.end().ok()?;
     Custom::read(&name, version, &content).err()
 }
+
+/// The type's name and the format version of the custom value in a `DUMP` payload's `content`, if it is one.
+pub fn custom_type_of(content: &[u8]) -> Option<(String, u32)> {
+    ModuleId::of_content(content).filter(|id| *id == ModuleId::CUSTOM)?;
+    let mut reader = Reader::new(&content[1..], content.len());
+    reader.count()?;
+    let mut fields = FieldReader(&mut reader);
+    let name = fields.string().ok()?;
+    Some((
+        String::from_utf8_lossy(&name).into_owned(),
+        fields.uint().ok()?,
+    ))
+}

@@ -52,7 +52,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use annotate::{AUX_FIELDS_RDB_VERSION, AuxFieldInserter};
 pub use convert::Converter;
-pub use custom::custom_load_error;
+pub use custom::{custom_load_error, custom_type_of};
 pub use file::{Entry, FileReader, Item, SkippedEntry};
 pub use large_entry::{LargeEntry, Parts, corrupt_value_error};
 pub use module::ModuleId;

@@ -11,6 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use super::field::{ByteReader, DeserializeError, put_field};
+use super::type_tag::TYPE_CUSTOM;
 use super::{NonStringType, NonStringValue, Value, ValueVariant};
 
 /// The application-defined state inside a custom value.
@@ -67,6 +68,16 @@ impl CustomType {
             .iter()
             .find(|custom_type| custom_type.name.as_bytes() == name)
             .copied()
+    }
+
+    /// The registered types.
+    pub fn all() -> Vec<&'static CustomType> {
+        registry().registered_types.clone()
+    }
+
+    /// The number of registered types. It never decreases.
+    pub fn count() -> usize {
+        registry().registered_types.len()
     }
 
     /// Registers the type in this process. Returns false if its name is taken.
@@ -238,6 +249,25 @@ impl Custom {
         self.write(out);
         let length = (out.len() - length_at - 4) as u32;
         out[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
+    }
+
+    /// Whether `bytes` are the start of a serialized [`Value`] of a custom type.
+    pub fn starts_serialized_value(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&TYPE_CUSTOM)
+    }
+
+    /// Decodes a serialized [`Value`] and discards it, if it is of a custom type.
+    ///
+    /// # Errors
+    /// See [`Custom::read`].
+    pub fn check_serialized_value(bytes: &[u8]) -> Result<(), String> {
+        let Some(rest) = bytes.strip_prefix(&[TYPE_CUSTOM]) else {
+            return Ok(());
+        };
+        let mut reader = ByteReader::new(rest);
+        let mut read_fields = || Ok((reader.field()?, reader.u32()?, reader.field()?));
+        let (name, version, content) = read_fields().map_err(|error: DeserializeError| error.0)?;
+        Custom::read(name, version, content).map(drop)
     }
 
     pub(super) fn deserialize(reader: &mut ByteReader<'_>) -> Result<Custom, DeserializeError> {

@@ -26,8 +26,8 @@ pub struct Hash(CollectionPtr<LargeHash>);
 #[derive(Debug, Clone)]
 struct LargeHash {
     fields: Members<true>,
-    /// Whether `OBJECT ENCODING` reports `hashtable` rather than `listpack`.
-    reports_hashtable: bool,
+    /// The same as those of a packed block.
+    flags: u8,
     /// Present if any field has an expiry. Such a hash is never packed.
     expiries: Option<Box<FieldExpiries>>,
 }
@@ -38,6 +38,9 @@ const FLAG_HASHTABLE: u8 = 1;
 
 /// Flag in the serialized form: expiries follow the fields.
 pub(super) const FLAG_HAS_EXPIRIES: u8 = 2;
+
+/// A flag in a packed block and in the serialized form: see [`Hash::is_map`].
+const FLAG_MAP: u8 = 4;
 
 /// A view of a hash at a given time, which hides expired fields.
 #[derive(Clone, Copy)]
@@ -141,7 +144,7 @@ impl Hash {
             || value.len() > limits.hash_listpack_value_len_max
             || (is_new && self.len() > limits.hash_listpack_entries_max)
         {
-            self.set_reports_hashtable(true);
+            self.store_flags(self.stored_flags() | FLAG_HASHTABLE);
         }
         is_new
     }
@@ -293,16 +296,30 @@ impl Hash {
 
     #[inline]
     pub(super) fn reports_hashtable(&self) -> bool {
+        self.stored_flags() & FLAG_HASHTABLE != 0
+    }
+
+    /// Whether this is an embedding application's typed map. Its fields are independent, so eviction takes single ones.
+    pub fn is_map(&self) -> bool {
+        self.stored_flags() & FLAG_MAP != 0
+    }
+
+    pub fn mark_as_map(&mut self) {
+        self.store_flags(self.stored_flags() | FLAG_MAP);
+    }
+
+    #[inline]
+    pub(super) fn stored_flags(&self) -> u8 {
         match self.0.view() {
-            View::Packed(block) => block.flags() & FLAG_HASHTABLE != 0,
-            View::Large(large) => large.reports_hashtable,
+            View::Packed(block) => block.flags(),
+            View::Large(large) => large.flags,
         }
     }
 
-    fn set_reports_hashtable(&mut self, reports_hashtable: bool) {
+    fn store_flags(&mut self, flags: u8) {
         match self.0.view_mut() {
-            ViewMut::Packed(block) => block.set_flags(reports_hashtable as u8 * FLAG_HASHTABLE),
-            ViewMut::Large(large) => large.reports_hashtable = reports_hashtable,
+            ViewMut::Packed(block) => block.set_flags(flags),
+            ViewMut::Large(large) => large.flags = flags,
         }
     }
 
@@ -322,7 +339,7 @@ impl Hash {
 
     fn serialize_header(&self, out: &mut Vec<u8>) {
         let expiries = self.expiries().map_or(0, |_| FLAG_HAS_EXPIRIES);
-        out.push((self.reports_hashtable() as u8 * FLAG_HASHTABLE) | expiries);
+        out.push(self.stored_flags() | expiries);
         put_count(self.len(), out);
     }
 
@@ -338,14 +355,13 @@ impl Hash {
     }
 
     pub(super) fn with_serialized_flags(mut self, flags: u8) -> Hash {
-        self.set_reports_hashtable(flags & FLAG_HASHTABLE != 0);
+        self.store_flags(flags & (FLAG_HASHTABLE | FLAG_MAP));
         self
     }
 
     /// See [`undo::header`].
     pub(super) fn undo_header(&self) -> Option<Edit> {
-        matches!(self.0.view(), View::Large(_))
-            .then(|| Edit::Flags(self.reports_hashtable().into()))
+        matches!(self.0.view(), View::Large(_)).then(|| Edit::Flags(self.stored_flags()))
     }
 
     fn state_of(&self, field: &[u8]) -> Edit {
@@ -369,7 +385,7 @@ impl Hash {
 
     pub(super) fn undo(&mut self, edit: Edit) {
         match edit {
-            Edit::Flags(flags) => self.set_reports_hashtable(flags != 0),
+            Edit::Flags(flags) => self.store_flags(flags),
             Edit::Member(name, None) => drop(self.remove(&name.as_bytes())),
             Edit::Member(name, Some(state)) => {
                 let (name, fields) = (name.as_bytes(), &mut self.ensure_large().fields);
@@ -396,7 +412,7 @@ impl Hash {
     fn to_large_hash(&self) -> LargeHash {
         let mut large = LargeHash {
             fields: Members::new(),
-            reports_hashtable: self.reports_hashtable(),
+            flags: self.stored_flags(),
             expiries: None,
         };
         for (field, value) in self.iter() {
@@ -417,7 +433,7 @@ impl Hash {
     /// Converts back to the packed form if the remaining fields fit.
     #[cold]
     fn repack(&mut self) {
-        let mut block = Block::new(self.reports_hashtable() as u8 * FLAG_HASHTABLE);
+        let mut block = Block::new(self.stored_flags());
         for (field, value) in self.iter() {
             let added = records::push::<true>(&mut block, field, value, records::NO_TAIL);
             if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {

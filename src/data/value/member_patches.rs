@@ -178,7 +178,7 @@ impl NamedMembers for Hash {
     }
 
     fn flags(&self) -> u8 {
-        self.reports_hashtable().into()
+        self.stored_flags()
     }
 
     fn set_flags(&mut self, flags: u8) -> Result<(), DeserializeError> {

@@ -12,7 +12,7 @@ use crate::catalog::Catalog;
 
 use super::position::LogHistory;
 use super::queue::FeedQueue;
-use super::writer::WriterMessage;
+use super::writer::{FeedService, WriterMessage};
 
 /// Set in the database number of an encoded change if the event affects the entire database instead of one key.
 pub(super) const DATABASE_WIDE_FLAG: u8 = 1 << 7;
@@ -45,7 +45,7 @@ pub struct ChangeBuffer {
     last_lost_index: u64,
     last_reported_index: Option<u64>,
     history: LogHistory,
-    is_withheld: bool,
+    service: FeedService,
 }
 
 impl ChangeBuffer {
@@ -66,7 +66,7 @@ impl ChangeBuffer {
             last_lost_index: 0,
             last_reported_index: None,
             history: LogHistory::default(),
-            is_withheld: false,
+            service: FeedService::Open,
         }
     }
 
@@ -176,13 +176,11 @@ impl ChangeBuffer {
         }
     }
 
-    /// While the node is quarantined, the feed is still written but not served. Shard 0 speaks for the node.
-    pub fn set_withheld(&mut self, is_withheld: bool) {
-        if self.report.shard == 0
-            && std::mem::replace(&mut self.is_withheld, is_withheld) != is_withheld
-        {
+    /// Shard 0 speaks for the node.
+    pub fn set_service(&mut self, service: FeedService) {
+        if self.report.shard == 0 && std::mem::replace(&mut self.service, service) != service {
             // The send fails only if the writer has exited.
-            let _ = self.sender.send(WriterMessage::SetWithheld(is_withheld));
+            let _ = self.sender.send(WriterMessage::SetService(service));
         }
     }
 

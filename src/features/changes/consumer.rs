@@ -100,8 +100,13 @@ impl Consumer {
         self.pending_response = Some(pending_response);
     }
 
-    /// Polls for the next changes. Only the first result may be empty. Returns `None` once the node has stopped or
-    /// been quarantined.
+    /// The index after which the next result starts. A consumer that starts "now" has one from its first result on.
+    pub fn last_index(&self) -> Option<u64> {
+        self.cursor.after
+    }
+
+    /// Polls for the next changes. Only the first result may be empty. Returns `None` once the node has stopped, or
+    /// has been quarantined or removed from its cluster.
     ///
     /// # Errors
     /// Some changes are missing. The next call resumes after the gap.
@@ -117,6 +122,7 @@ impl Consumer {
         };
         let response = ready!(Pin::new(pending_response).poll(context));
         self.pending_response = None;
+        self.cursor.is_closed |= response.is_err();
         Poll::Ready(response.ok().map(|(result, cursor)| {
             self.cursor = cursor;
             result

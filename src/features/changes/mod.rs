@@ -36,6 +36,7 @@
 //! - At startup, a node truncates the feed and writes it again as it replays its log. So the files never keep the
 //!   changes of log entries that were lost in a crash.
 //! - A quarantined node serves no changes. It tells each consumer of a gap, and ends its feed.
+//! - A node that was removed from its cluster ends each consumer's feed after the last change that it has.
 //! - No core blocks on the writer thread. While its queue is long, further entries stay in the log, unless the writer
 //!   has stalled. If the queue is full, changes are dropped, and all consumers are told of the gap.
 //! - A slow consumer causes no buffering or backpressure, because it reads from the files.
@@ -54,7 +55,7 @@ pub use buffer::ChangeBuffer;
 pub use consumer::{Consumer, Cursor, FeedResponse};
 pub use position::group_of_position;
 pub use queue::FeedQueue;
-pub use writer::FeedWriter;
+pub use writer::{FeedService, FeedWriter};
 
 use std::fmt;
 

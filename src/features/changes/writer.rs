@@ -22,11 +22,22 @@ use super::queue::FeedQueue;
 
 const FSYNC_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Whether the node serves its feed. It writes the feed in any case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FeedService {
+    Open,
+    /// The node is quarantined, so its changes may be wrong. Consumers get a gap, and then the end.
+    Withheld,
+    /// The node was removed from its cluster, so no change will follow. Consumers get the remaining ones, and then the
+    /// end.
+    Ended,
+}
+
 /// A message to the writer thread.
 pub(super) enum WriterMessage {
     Report(ShardReport),
     Request(FeedRequest),
-    SetWithheld(bool),
+    SetService(FeedService),
     Shutdown,
 }
 
@@ -56,7 +67,7 @@ impl FeedWriter {
             has_resumed_files: false,
             last_lost_index: 0,
             has_io_error: false,
-            is_withheld: false,
+            service: FeedService::Open,
             queue: queue.clone(),
         };
         let routed_indexes = thread.merger.routed_indexes();
@@ -110,8 +121,7 @@ struct WriterThread {
     last_lost_index: u64,
     /// The last call of `write_and_respond` failed with an I/O error.
     has_io_error: bool,
-    /// The node is quarantined, so its changes may be wrong.
-    is_withheld: bool,
+    service: FeedService,
     queue: Arc<FeedQueue>,
 }
 
@@ -132,9 +142,7 @@ impl WriterThread {
                                 *after = after.or(now.map(|now| self.timeline.position(now)));
                                 self.pending_requests.push(request);
                             }
-                            WriterMessage::SetWithheld(is_withheld) => {
-                                self.is_withheld = is_withheld
-                            }
+                            WriterMessage::SetService(service) => self.service = service,
                             WriterMessage::Shutdown => is_shutdown = true,
                         }
                     }
@@ -229,14 +237,17 @@ impl WriterThread {
             }
             let end = self.files.last_covered_index();
             let result = match request.cursor.after {
-                _ if self.is_withheld => Err(request.cursor.close(end)),
+                _ if self.service == FeedService::Withheld => Err(request.cursor.close(end)),
                 Some(after) if self.timeline.is_of_replaced_cluster(after, end) => {
                     Err(request.cursor.skip_to(end))
                 }
                 _ => self.files.read(&mut request.cursor),
             };
             if request.may_wait && matches!(&result, Ok(sets) if sets.is_empty()) {
-                self.pending_requests.push(request);
+                // Dropping the request ends the consumer's feed.
+                if self.service == FeedService::Open {
+                    self.pending_requests.push(request);
+                }
                 continue;
             }
             // The consumer may have been dropped.

@@ -10,6 +10,7 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::ErrorCode;
 use crate::base::layout::Layout;
+use crate::base::limits::EVENTUAL_FINAL_SYNC_STALL_MS;
 use crate::base::metrics::Fields;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::client::DirectCommands;
@@ -21,8 +22,8 @@ use crate::rt::per_core::PerCore;
 use crate::shard::Shard;
 
 use super::host::Message;
+use super::model::Stamp;
 use super::replica::{Replica, ReplicaStats};
-use super::stamp::Stamp;
 use super::sync::{PeerSync, SyncStatus};
 
 const LOADING_MESSAGE: &str =
@@ -41,12 +42,16 @@ pub struct EventualState {
     /// The sync with other nodes. `None` except on the Raft core of a cluster.
     pub(super) sync: Option<Rc<PeerSync>>,
     pub(super) status: SyncStatus,
+    /// When the status last arrived, on the monotonic clock.
+    status_received_ms: u64,
     /// Commands for other cores' replicas, indexed by core.
     pub(super) outbox: PerCore<DirectCommands>,
     /// Commands received from other cores that have not run yet.
     pub(super) inbox: VecDeque<DirectCommands>,
     /// The monotonic time at which changes are next pushed to peers.
     pub(super) next_push_ms: u64,
+    /// When the last round of pushes started.
+    pub(super) round_start: Stamp,
     /// Memory use is above the limit, and this core can evict nothing.
     pub(super) is_memory_full: bool,
 }
@@ -78,9 +83,11 @@ impl EventualState {
             replica: None,
             sync,
             status: SyncStatus::default(),
+            status_received_ms: 0,
             outbox: PerCore::new(layout.cores),
             inbox: VecDeque::new(),
             next_push_ms: 0,
+            round_start: Stamp::default(),
             is_memory_full: false,
         }
     }
@@ -95,6 +102,11 @@ impl EventualState {
     #[inline]
     pub fn is_enabled(&self) -> bool {
         self.database_mask != 0
+    }
+
+    /// Whether this node has yet to copy the existing data from a peer.
+    pub fn is_loading(&self) -> bool {
+        self.is_enabled() && self.status.is_initial_sync_pending
     }
 
     /// Applies the current value of the replicated setting `eventual-databases`.
@@ -135,41 +147,55 @@ impl EventualState {
             Message::Commands(commands) => self.inbox.push_back(*commands),
             Message::ChangedKeys(changed) => {
                 if let Some(sync) = &self.sync {
-                    sync.record_core_status(
-                        from,
-                        changed.purge_watermark,
-                        (changed.tombstones, changed.is_memory_full),
-                    );
-                    if !changed.records.is_empty() {
-                        sync.push_to_peers(&changed.records.into());
-                    }
+                    sync.on_core_changes(from, *changed);
                 }
             }
             Message::SyncStatus(status) => {
-                self.status = status;
+                (self.status, self.status_received_ms) = (status, clock::monotonic_ms());
                 if let Some(replica) = &mut self.replica {
                     replica.set_sync_status(
                         status.has_peers,
                         status.purge_watermark,
                         status.cluster_purge_watermark,
                     );
+                    replica.set_peer_progress(status.progress);
                 }
             }
         }
     }
 
     /// Drives the sync with other nodes and broadcasts its status to the cores. Called about ten times a second; does
-    /// nothing except on the Raft core.
-    pub fn tick(&mut self, out: &mut impl Outbox<Message>) {
+    /// nothing except on the Raft core. `is_removed` says that the node is no member any more.
+    pub fn tick(&mut self, is_removed: bool, out: &mut impl Outbox<Message>) {
         if !self.is_enabled() || self.core != self.layout.raft_core {
             return;
         }
         let status = self
             .sync
             .as_ref()
-            .map_or_else(SyncStatus::default, PeerSync::tick);
+            .map_or_else(SyncStatus::default, |sync| sync.tick(is_removed));
         // Also if it is unchanged: a core that applies the catalog later than this one resets its status.
         (0..self.layout.cores).for_each(|core| out.send(core, Message::SyncStatus(status)));
+    }
+
+    /// Called on each core of a stopping node once it has no clients. Returns whether the core may exit: the other nodes
+    /// have this node's data, or cannot get it.
+    pub fn finish_sync(&self) -> bool {
+        if !self.is_enabled() || !self.status.has_peers {
+            return true;
+        }
+        if let Some(sync) = &self.sync {
+            sync.start_final_sync();
+        }
+        let silent_ms = clock::monotonic_ms().saturating_sub(self.status_received_ms);
+        // The status stops coming if the Raft core has failed.
+        self.status.is_final_sync_over || silent_ms > EVENTUAL_FINAL_SYNC_STALL_MS
+    }
+
+    /// On the Raft core: while the node is copying the existing data from a peer, how many percent it has.
+    pub fn loading_percent(&self) -> Option<u8> {
+        let sync = self.sync.as_ref().filter(|_| self.is_enabled());
+        sync.and_then(|sync| sync.loading_percent())
     }
 
     /// Sends the commands that this event-loop iteration has queued for other cores.
@@ -241,7 +267,7 @@ impl EventualState {
 }
 
 /// Validates a `CONFIG SET` that includes `eventual-databases`, and returns the catalog change to replicate. `used`
-/// yields the databases that have keys.
+/// yields the databases that have keys. If the node `is_loading`, any eventual one may have some.
 ///
 /// # Errors
 /// A setting is invalid, or a database with keys would switch between Raft-replicated and eventual.
@@ -249,11 +275,20 @@ pub fn plan_config_change(
     catalog: &Catalog,
     settings: &[(String, String)],
     mut used: impl Iterator<Item = usize>,
+    is_loading: bool,
 ) -> Result<CatalogChange, Error> {
     let change = CatalogChange::from_settings(settings);
     let mut next = catalog.clone();
     let result = next.apply_change(change.clone());
     result.map_err(|reason| Error::new(format!("ERR {reason}")))?;
+    if is_loading
+        && catalog.eventually_consistent_db_mask() & !next.eventually_consistent_db_mask() != 0
+    {
+        return Err(Error::from_static(
+            "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - this node is still \
+             copying them, and cannot tell whether they are empty",
+        ));
+    }
     match used
         .find(|db| next.is_eventually_consistent(*db) != catalog.is_eventually_consistent(*db))
     {
@@ -287,10 +322,10 @@ mod tests {
         let [mut raft_core, mut late] =
             [0, 1].map(|core| EventualState::new(core, Layout::new(2, false), 0, None));
         raft_core.on_catalog_change(&catalog, None);
-        raft_core.tick(&mut late);
+        raft_core.tick(false, &mut late);
         late.on_catalog_change(&catalog, None);
         assert!(late.status.is_initial_sync_pending);
-        raft_core.tick(&mut late);
+        raft_core.tick(false, &mut late);
         assert!(!late.status.is_initial_sync_pending);
     }
 }

@@ -1,13 +1,11 @@
-//! Key expiry, eviction and tombstone garbage collection (GC) in the eventually consistent databases. Each call does a
-//! bounded amount of work.
+//! Key expiry and eviction in the eventually consistent databases. Each call does a bounded amount of work.
 //!
 //! A database's *floor* is a timestamp ([`Stamp`]) that a flush or an eviction raises: all data written at or before it
 //! counts as deleted. A background *sweep* scans the database and removes that data.
 
 use crate::base::limits::{
     DATABASES, EVENTUAL_EVICTION_SAMPLE_KEYS, EVENTUAL_EVICTION_STEP_KEYS_MAX,
-    EVENTUAL_EVICTION_STEPS, EVENTUAL_GC_STEP_TOMBSTONES_MAX, EVENTUAL_SWEEP_STEP_KEYS,
-    EVENTUAL_TOMBSTONE_AGE_MS_MIN,
+    EVENTUAL_EVICTION_STEPS, EVENTUAL_SWEEP_STEP_KEYS,
 };
 use crate::base::slot::slot_of;
 use crate::command::Spec;
@@ -15,9 +13,8 @@ use crate::data::keyspace::{Change, EntryRef, EventSet, WriteHandle};
 use crate::net::resp::Args;
 
 use super::Stamp;
-use super::metadata::Tombstone;
-use super::replica::Replica;
-use super::state::{CrdtState, KeyStamps};
+use super::model::{CrdtState, KeyStamps, Knowledge, reconcile};
+use super::replica::{Replica, new_contribution_id};
 
 impl Replica {
     /// Removes expired keys, decrementing `budget` for each key checked. If `budget` reaches 0, more expired keys may
@@ -28,22 +25,22 @@ impl Replica {
         for db in (0..DATABASES).filter(|db| databases >> db & 1 != 0) {
             for key in self.keyspace.db_mut(db).take_expired_keys(now_ms, budget) {
                 let key = &*key.as_bytes();
-                let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
-                let metadata = &mut self.metadata_by_db[db];
-                let entry = database.table().get(hash, key);
-                let Some(stamps) = entry.map(|entry| metadata.stamps_of(hash, entry)) else {
+                let hash = self.hasher.hash(key);
+                let entry = self.keyspace.db(db).table().get(hash, key);
+                let Some(entry) = entry.filter(|entry| entry.is_expired(now_ms)) else {
                     continue;
                 };
-                if !WriteHandle::new(database, &mut self.sink, db, now_ms, 0).remove_expired(key) {
-                    continue;
-                }
-                // No tombstone is needed for a key that all nodes have received and that is unmodified since its `SET`:
-                // each node expires it independently.
-                let is_known = stamps.newest_stamp <= self.purge_watermark;
-                let was_changed = metadata.key_meta.remove(&hash).is_some();
-                if self.has_peers && (was_changed || !is_known) {
-                    self.add_tombstone(db as u8, hash, slot_of(key), stamps);
-                }
+                let stamps = self.metadata_by_db[db].stamps_of(hash, entry);
+                let data = self.data_to_keep(db, hash, entry);
+                WriteHandle::new(self.keyspace.db_mut(db), &mut self.sink, db, now_ms, 0)
+                    .remove(key);
+                self.metadata_by_db[db].key_meta.remove(&hash);
+                self.add_tombstone(
+                    (db as u8, slot_of(key)),
+                    hash,
+                    (stamps, stamps.newest_stamp),
+                    data,
+                );
             }
         }
         self.sink.take()
@@ -152,7 +149,7 @@ impl Replica {
         })
     }
 
-    /// Evicts a key as if it had just expired.
+    /// Evicts a key as if it had just expired. That overrides only the changes that this node has seen.
     fn evict_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
         let metadata = &mut self.metadata_by_db[db];
@@ -165,57 +162,18 @@ impl Replica {
         if self.has_peers {
             metadata.dirty_keys.insert(hash);
             let expired = KeyStamps {
-                expiry_stamp: Stamp::from_unix_ms(now_ms).max(stamps.newest_stamp).next(),
-                expires_at_ms: 1,
+                expiry_stamp: stamps.newest_stamp.next(),
+                expires_at_ms: now_ms,
                 ..stamps
             };
-            self.add_tombstone(db as u8, hash, slot_of(key), expired);
+            self.remember_exposure(db, hash, stamps.newest_stamp);
+            self.add_tombstone(
+                (db as u8, slot_of(key)),
+                hash,
+                (expired, stamps.newest_stamp),
+                None,
+            );
         }
-    }
-
-    /// Purges tombstones created before the monotonic time `before_ms`; every node has received those. Each call
-    /// examines about 1/64 of all tombstones. Returns the timestamp up to which tombstones have been purged.
-    pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
-        let before_s = (before_ms / 1000) as u32;
-        let newest = Stamp::from_unix_ms(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
-        let is_old = |tombstone: &Tombstone| {
-            tombstone.created_at_s < before_s && tombstone.newest_stamp() < newest
-        };
-        let total: usize = self
-            .metadata_by_db
-            .iter()
-            .map(|metadata| metadata.tombstones.len())
-            .sum();
-        let mut remaining =
-            (total / 64).clamp(EVENTUAL_SWEEP_STEP_KEYS, EVENTUAL_GC_STEP_TOMBSTONES_MAX);
-        for _ in 0..DATABASES {
-            let (db, position) = self.purge_cursor;
-            let tombstones = &mut self.metadata_by_db[db].tombstones;
-            let seen: Vec<u64> = { tombstones.range(position..).take(remaining) }
-                .map(|(position, _)| *position)
-                .collect();
-            for position in &seen {
-                if let Some(tombstone) = tombstones.get(position).copied().filter(is_old) {
-                    tombstones.remove(position);
-                    self.purge_watermark = self.purge_watermark.max(tombstone.newest_stamp());
-                }
-            }
-            remaining -= seen.len();
-            if remaining == 0 {
-                let next = seen.last().and_then(|last| last.checked_add(1));
-                self.purge_cursor = next.map_or(((db + 1) % DATABASES, 0), |next| (db, next));
-                break;
-            }
-            self.purge_cursor = ((db + 1) % DATABASES, 0);
-        }
-        #[cfg(feature = "sim")]
-        if crate::rt::sim::has_bug(crate::rt::sim::Bug::PurgeTombstonesEarly) {
-            self.metadata_by_db
-                .iter_mut()
-                .for_each(|metadata| metadata.tombstones.clear());
-            self.purge_watermark = Stamp::default();
-        }
-        self.purge_watermark
     }
 
     /// Raises a database's floor after a flush or eviction, and starts a sweep of the keys below it.
@@ -227,6 +185,7 @@ impl Replica {
         metadata.floor = floor;
         // Restarts a sweep that is in progress.
         metadata.sweep_cursor = Some(0);
+        self.has_new_floor = true;
     }
 
     /// Removes the next batch of keys that are below their database's floor. Returns the key changes, and whether more
@@ -276,18 +235,28 @@ impl Replica {
         let Some(entry) = database.table().get(hash, key) else {
             return;
         };
-        if metadata.newest_start_stamp(hash, entry) <= metadata.floor {
+        let (floor, mut own) = (metadata.floor, metadata.own_increments(hash));
+        if metadata.stamps_of(hash, entry).write_stamp > floor {
+            return;
+        }
+        if metadata.newest_start_stamp(hash, entry) <= floor && !own.has_any_after(floor) {
             WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
             metadata.key_meta.remove(&hash);
             return;
         }
-        // The key is a counter that some node began to increment after the floor. Keep only those increments.
+        // The key is a counter that was incremented after the floor. Keep only those increments.
         let before = metadata.state_of(hash, entry);
-        let mut state = before.clone();
-        state.merge(&CrdtState::from_deletion_stamp(metadata.floor.next()));
-        if state != before {
-            self.store_state((db as u8, slot_of(key)), hash, key, state, now_ms);
+        let knowledge = Knowledge {
+            now_ms,
+            floor,
+            ..Knowledge::default()
+        };
+        let new_id = || new_contribution_id(&mut self.rng);
+        let state = reconcile(&before, &mut own, &CrdtState::default(), knowledge, new_id);
+        if self.has_peers {
+            metadata.dirty_keys.insert(hash);
         }
+        self.store_state((db as u8, slot_of(key)), (hash, key), (state, own), now_ms);
     }
 
     /// Sweeps a command's keys ahead of the background sweep, so that the command sees no flushed data.

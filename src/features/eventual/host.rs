@@ -2,6 +2,7 @@
 //! that cores exchange about these databases. Each core has a *replica*: its local copy of the keys in its slots.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures::channel::oneshot;
@@ -16,8 +17,7 @@ use crate::rt::mesh::Outbox;
 use crate::shard::Caller;
 
 use super::merging::SyncRequest;
-use super::stamp::Stamp;
-use super::sync::SyncStatus;
+use super::sync::{CoreChanges, SyncStatus};
 
 /// The services that a core provides to its replica: metrics, keyspace notifications, client-side caching invalidation,
 /// and scatter-gather requests to other cores.
@@ -74,15 +74,6 @@ pub enum Message {
     SyncStatus(SyncStatus),
 }
 
-/// The encoded records of a core's changed keys, and its tombstone and memory status.
-pub struct CoreChanges {
-    pub(super) records: Vec<u8>,
-    /// The timestamp up to which the core has purged tombstones.
-    pub(super) purge_watermark: Stamp,
-    pub(super) tombstones: usize,
-    pub(super) is_memory_full: bool,
-}
-
 /// A request to one core's replica.
 #[derive(Debug, Clone)]
 pub enum ReplicaRequest {
@@ -112,6 +103,8 @@ pub enum ResponseJoin {
     Combined(Combine),
     /// For `MGET`: put the values back in the order of the requested keys. Holds the core that owns each key.
     ByKey(Vec<usize>),
+    /// Reply nothing.
+    Silent,
     /// Pass the responses on to the synchronization task.
     PeerSync(Rc<RefCell<Option<SyncResponseSender>>>),
 }
@@ -133,15 +126,18 @@ impl ResponseJoin {
                 combine_replies(*combine, replies.collect(), &mut Rng::new(rand::random()))
             }
             ResponseJoin::ByKey(cores) => {
-                let next = |core: &usize| match replies
-                    .iter_mut()
-                    .find(|(responder, _)| responder == core)
-                {
-                    Some((_, Reply::Array(values))) if !values.is_empty() => values.remove(0),
-                    _ => Reply::Null,
-                };
-                Reply::Array(cores.iter().map(next).collect())
+                let mut values_by_core = BTreeMap::new();
+                for (core, reply) in replies {
+                    match reply {
+                        Reply::Array(values) => values_by_core.insert(core, values.into_iter()),
+                        error => return error,
+                    };
+                }
+                let next = |core: &usize| values_by_core.get_mut(core).and_then(Iterator::next);
+                let values = cores.iter().map(next);
+                Reply::Array(values.map(|value| value.unwrap_or(Reply::Null)).collect())
             }
+            ResponseJoin::Silent => Reply::Raw(Vec::new().into()),
             ResponseJoin::PeerSync(sender) => {
                 if let Some(sender) = sender.take() {
                     // The other node may have timed out.

@@ -7,14 +7,16 @@ use std::rc::Rc;
 use crate::base::clock;
 use crate::base::limits::{
     EVENTUAL_HEARTBEAT_MS, EVENTUAL_MEMORY_RESERVE_DIVISOR, EVENTUAL_REPLICATION_STEP_BYTES,
-    EXPIRE_SCAN_KEYS,
+    EVENTUAL_TOMBSTONE_BYTES_MAX, EVENTUAL_TOMBSTONE_MEMORY_DIVISOR, EXPIRE_SCAN_KEYS,
 };
 use crate::client::INTERNAL_CLIENT;
 use crate::rt::memory;
 
 use super::databases::EventualRunner;
-use super::host::{CoreChanges, Host, Message, ReplicaRequest, ResponseJoin};
+use super::host::{Host, Message, ReplicaRequest, ResponseJoin};
 use super::merging::SyncRequest;
+use super::model::Stamp;
+use super::sync::CoreChanges;
 
 /// Eviction starts when less than `maxmemory` divided by this is free. Thus the keys of eventually consistent databases
 /// are evicted before Raft-replicated keys.
@@ -26,25 +28,39 @@ impl<H: Host> EventualRunner<'_, H> {
     pub fn run_maintenance(&mut self) -> bool {
         let now_ms = self.now_ms;
         let (events, mut budget) = (self.host.wanted_events(), EXPIRE_SCAN_KEYS);
+        let limit = self.config.memory_bytes_max(memory::total_bytes());
+        let in_use = self.host.used_bytes(|| self.state.stats().bytes);
+        let is_nearly_full = limit > 0 && in_use > limit - limit / EVICTION_HEADROOM_DIVISOR;
         let Some(replica) = &mut self.state.replica else {
             return false;
         };
+        let tombstone_bytes = match (limit / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR) as usize {
+            0 => EVENTUAL_TOMBSTONE_BYTES_MAX,
+            share => share.min(EVENTUAL_TOMBSTONE_BYTES_MAX),
+        };
+        replica.set_tombstone_budget(tombstone_bytes / self.state.layout.shards, is_nearly_full);
+        let is_collecting = replica.collect_tombstones(now_ms);
         let mut changes = replica.expire(now_ms, &mut budget, events);
         let (swept, is_sweeping) = replica.sweep(now_ms, events);
         changes.extend(swept);
         self.host.notify_changes(&changes);
-        let is_evicting = self.evict(now_ms);
-        let has_unsent = self.send_changed_keys(now_ms);
-        budget == 0 || is_sweeping || is_evicting || has_unsent
+        self.state.is_memory_full = false;
+        let is_evicting = is_nearly_full && self.evict(limit, in_use);
+        let is_push_due = clock::monotonic_ms() >= self.state.next_push_ms;
+        let has_unsent = is_push_due && self.send_changed_keys();
+        budget == 0 || is_collecting || is_sweeping || is_evicting || has_unsent
     }
 
-    /// Evicts the oldest keys when memory is nearly full, if `maxmemory-policy` allows it. Returns whether any memory
-    /// was freed.
-    fn evict(&mut self, now_ms: u64) -> bool {
-        let limit = self.config.memory_bytes_max(memory::total_bytes());
-        let in_use = self.host.used_bytes(|| self.state.stats().bytes);
-        if limit == 0 || in_use <= limit - limit / EVICTION_HEADROOM_DIVISOR {
-            self.state.is_memory_full = false;
+    /// Evicts the oldest keys, if `maxmemory-policy` allows it. Returns whether any memory was freed.
+    fn evict(&mut self, limit: u64, in_use: u64) -> bool {
+        let now_ms = self.now_ms;
+        // Evicting keys would not bound tombstones that exceed their budget, and would reach all nodes.
+        let excess =
+            (self.state.replica.as_ref()).map_or(0, |replica| replica.collector.excess_bytes);
+        if excess as u64 * self.state.layout.shards as u64
+            > limit / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR
+        {
+            self.state.is_memory_full = in_use > limit;
             return false;
         }
         let wanted = in_use - (limit - limit / EVICTION_HEADROOM_DIVISOR);
@@ -56,7 +72,6 @@ impl<H: Host> EventualRunner<'_, H> {
                 <= limit / EVENTUAL_MEMORY_RESERVE_DIVISOR / self.state.layout.shards as u64
         {
             // Raft-replicated keys use most of the memory, so let those be evicted instead.
-            self.state.is_memory_full = false;
             return false;
         }
         let evicted = match (policy, &mut self.state.replica) {
@@ -73,34 +88,39 @@ impl<H: Host> EventualRunner<'_, H> {
         freed > 0
     }
 
-    /// Once per `eventual-sync-ms`, sends the changed keys to the core that runs Raft, which pushes them to the other
-    /// nodes. Also purges old tombstones. Returns whether unsent keys remain.
-    fn send_changed_keys(&mut self, now_ms: u64) -> bool {
-        let monotonic_ms = clock::monotonic_ms();
-        let Some(replica) = &mut self.state.replica else {
+    /// Sends a batch of changed keys to the core that runs Raft, which pushes them to the other nodes. Returns whether
+    /// the next batch is due at once, and not after `eventual-sync-ms`.
+    fn send_changed_keys(&mut self) -> bool {
+        let has_peers = self.state.status.has_peers;
+        let Some(replica) = self.state.replica.as_mut().filter(|_| has_peers) else {
             return false;
         };
-        if !self.state.status.has_peers || monotonic_ms < self.state.next_push_ms {
-            return false;
-        }
         let mut records = Vec::new();
+        let mut has_floors = std::mem::take(&mut replica.has_new_floor);
+        // A round sends the keys that had changed when it started.
+        if replica.unsent_keys.is_empty() {
+            self.state.round_start = Stamp::from_unix_ms(self.now_ms);
+        }
         let has_more = replica.encode_changed_keys(EVENTUAL_REPLICATION_STEP_BYTES, &mut records);
         if !has_more {
-            let interval_ms = self.config.eventual_sync_ms();
-            self.state.next_push_ms = monotonic_ms + interval_ms;
+            let monotonic_ms = clock::monotonic_ms();
+            self.state.next_push_ms = monotonic_ms + self.config.eventual_sync_ms();
             // Resend each database's floor (the timestamp up to which it was flushed or evicted) once per heartbeat
             // interval, in case a peer has missed it.
-            if monotonic_ms / EVENTUAL_HEARTBEAT_MS
-                != (monotonic_ms + interval_ms) / EVENTUAL_HEARTBEAT_MS
-            {
-                replica.encode_floors(&mut records);
-            }
+            has_floors |= monotonic_ms / EVENTUAL_HEARTBEAT_MS
+                != self.state.next_push_ms / EVENTUAL_HEARTBEAT_MS;
         }
-        let purge_watermark = replica.purge_tombstones(self.state.status.purge_before_ms, now_ms);
+        if has_floors {
+            replica.encode_floors(&mut records);
+        }
         let changed = CoreChanges {
             records,
-            purge_watermark,
-            tombstones: replica.stats().tombstones,
+            purge_watermark: replica.purge_watermark,
+            sent_until: match has_more {
+                true => Stamp::default(),
+                false => self.state.round_start,
+            },
+            needs_comparison: replica.collector.needs_comparison(),
             is_memory_full: self.state.is_memory_full,
         };
         let message = Message::ChangedKeys(changed.into());
@@ -121,8 +141,21 @@ impl<H: Host> EventualRunner<'_, H> {
                 replica.list_summaries(*slice, *since, now_ms, &mut response)
             }
             SyncRequest::FetchRecords(positions) => replica.fetch_records(positions, &mut response),
-            SyncRequest::MergeRecords(records) => {
-                match replica.merge_records(records, now_ms, events) {
+            SyncRequest::PushChanges => {
+                replica.has_new_floor = true;
+                self.send_changed_keys();
+                let replica = self.state.replica.as_ref();
+                response.extend(
+                    replica
+                        .is_some_and(|one| one.has_changed_keys())
+                        .then_some(1),
+                );
+            }
+            SyncRequest::SplitCounters(received_until) => {
+                replica.split_counters(*received_until, now_ms)
+            }
+            SyncRequest::MergeRecords(records, sender_current_until) => {
+                match replica.merge_records(records, *sender_current_until, now_ms, events) {
                     Ok(changes) => self.host.notify_changes(&changes),
                     Err(error) => {
                         tracing::error!(

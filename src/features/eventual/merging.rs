@@ -12,10 +12,11 @@ use crate::data::keyspace::{Change, EntryRef, EventSet, Hash64, ScanOrderRange, 
 use crate::data::value::{DeserializeError, Text, Value};
 
 use super::Stamp;
-use super::metadata::{Counter, DatabaseMetadata, KeyMeta, Tombstone};
+use super::metadata::{Counter, DatabaseMetadata, KeyMeta};
+use super::model::{CrdtState, KeyStamps, Knowledge, OwnIncrements, reconcile};
 use super::record::{self, Record, RecordKey};
-use super::replica::{Replica, parse_counter_base};
-use super::state::{CrdtState, KeyStamps};
+use super::replica::{Replica, new_contribution_id, parse_counter_base};
+use super::tombstones::{ExpiredData, Tombstone};
 
 /// The number of leading value bytes that a key's fingerprint hashes, in addition to the value's length and the key's
 /// timestamps.
@@ -29,8 +30,13 @@ pub enum SyncRequest {
     ListSummaries(ScanOrderRange, Stamp),
     /// Fetches the records of keys, each given as a database (1 byte) and a scan position (8 bytes).
     FetchRecords(Bytes),
-    /// Merges the given encoded records from another node into the replica.
-    MergeRecords(Bytes),
+    /// Merges the given encoded records from another node into the replica. That node has all deletes up to the given
+    /// timestamp.
+    MergeRecords(Bytes, Stamp),
+    /// Pushes changed keys at once. The response is empty unless more remain.
+    PushChanges,
+    /// See [`Replica::split_counters`].
+    SplitCounters(Stamp),
 }
 
 /// The encoded size of a [`KeySummary`].
@@ -42,7 +48,7 @@ pub struct KeySummary {
     pub db: u8,
     /// The key's scan position: [`Hash64::sort_key`].
     pub scan_position: u64,
-    /// The timestamp of the key's last write, or `COUNTER_STAMP` for a counter.
+    /// The timestamp of the key's last write, or `EXCHANGE_STAMP`.
     pub write_stamp: Stamp,
     /// A hash of the key's state.
     pub fingerprint: u64,
@@ -50,14 +56,21 @@ pub struct KeySummary {
     pub record_bytes: u32,
 }
 
-/// Stands in for the write timestamp in a counter's summary. It makes both nodes send their version of the counter,
-/// since each may have increments that the other lacks.
-const COUNTER_STAMP: Stamp = Stamp::INFINITY;
+/// Stands in for the write timestamp in the summary of a counter, or of a key whose expiry has changed. It makes both
+/// nodes send their version of the key, since each may have changes that the other lacks.
+const EXCHANGE_STAMP: Stamp = Stamp::INFINITY;
+
+fn summary_stamp(stamps: KeyStamps, is_counter: bool) -> Stamp {
+    match is_counter || stamps.expiry_stamp > stamps.write_stamp {
+        true => EXCHANGE_STAMP,
+        false => stamps.write_stamp,
+    }
+}
 
 impl KeySummary {
     /// Whether to send this version of a key to a node that has the differing version `other`.
     pub fn should_send(&self, other: &KeySummary) -> bool {
-        self.write_stamp >= other.write_stamp || other.write_stamp == COUNTER_STAMP
+        self.write_stamp >= other.write_stamp || other.write_stamp == EXCHANGE_STAMP
     }
 
     fn encode(self, out: &mut Vec<u8>) {
@@ -127,7 +140,7 @@ impl Replica {
             let is_expired = entry.is_expired(now_ms);
             if databases >> db & 1 == 0
                 || metadata.newest_start_stamp(hash, entry) <= metadata.floor
-                || is_expired && stamps.newest_stamp <= since
+                || is_expired && stamps.deletion_stamp(now_ms) <= since
             {
                 return;
             }
@@ -143,7 +156,7 @@ impl Replica {
             let item = KeySummary {
                 db,
                 scan_position: hash.sort_key(),
-                write_stamp: counter.map_or(stamps.write_stamp, |_| COUNTER_STAMP),
+                write_stamp: summary_stamp(stamps, counter.is_some()),
                 fingerprint: state_hash,
                 record_bytes: inspector.allocated_bytes(entry) as u32,
             };
@@ -151,16 +164,19 @@ impl Replica {
         });
         let (first, last) = slice.bounds();
         for (db, metadata) in (0..).zip(metadata_by_db) {
-            let tombstone = metadata.tombstones.range(first..=last);
-            for (scan_position, tombstone) in tombstone
-                .filter(|(_, tombstone)| tombstone.newest_stamp() > since.max(metadata.floor))
-            {
+            for (scan_position, tombstone) in metadata.tombstones.range(first..=last) {
+                let stamps = tombstone.stamps;
+                if stamps.deletion_stamp(now_ms) <= since.max(metadata.floor) {
+                    continue;
+                }
+                let data = tombstone.data.as_deref();
+                let is_counter = data.is_some_and(|data| !data.contributions.is_empty());
                 let item = KeySummary {
                     db,
-                    scan_position: *scan_position,
-                    write_stamp: tombstone.write_stamp,
-                    fingerprint: fingerprint(tombstone.stamps(), None, b""),
-                    record_bytes: 64,
+                    scan_position,
+                    write_stamp: summary_stamp(stamps, is_counter),
+                    fingerprint: fingerprint(stamps, None, b""),
+                    record_bytes: tombstone.bytes() as u32,
                 };
                 item.encode(out);
             }
@@ -189,14 +205,14 @@ impl Replica {
             return encode_entry(metadata, db, hash, entry, out);
         }
         if let Some(tombstone) = metadata.tombstone(hash) {
-            let subject = RecordKey::ScanPosition(hash.sort_key());
-            record::encode(
-                out,
-                (tombstone.slot, db),
-                subject,
-                tombstone.stamps(),
-                (None, &[]),
-            );
+            let (subject, data) = match tombstone.data.as_deref() {
+                Some(data) => (
+                    RecordKey::Key(&data.key),
+                    (data.value.as_deref(), &data.contributions[..]),
+                ),
+                None => (RecordKey::ScanPosition(hash.sort_key()), (None, &[][..])),
+            };
+            record::encode(out, (tombstone.slot, db), subject, tombstone.stamps, data);
         }
     }
 
@@ -217,6 +233,28 @@ impl Replica {
         !self.unsent_keys.is_empty()
     }
 
+    /// Whether a changed key has not been encoded yet.
+    pub fn has_changed_keys(&self) -> bool {
+        let mut all = self.metadata_by_db.iter();
+        !self.unsent_keys.is_empty() || all.any(|metadata| !metadata.dirty_keys.is_empty())
+    }
+
+    /// Prepares the counters for a stop, which ends this node's history of its increments. It has all writes up to
+    /// `received_until`, so only later increments need contributions of their own. O(counters).
+    pub fn split_counters(&mut self, received_until: Stamp, now_ms: u64) {
+        while self.sweep(now_ms, EventSet::NONE).1 {}
+        for metadata in &mut self.metadata_by_db {
+            for (hash, meta) in &mut metadata.key_meta {
+                let new_id = || new_contribution_id(&mut self.rng);
+                if let Some(counter) = meta.counter.as_deref_mut()
+                    && (counter.own).split_after(received_until, &mut counter.contributions, new_id)
+                {
+                    metadata.dirty_keys.insert(*hash);
+                }
+            }
+        }
+    }
+
     /// Appends a record for each database that has a floor, the timestamp up to which it was flushed or evicted.
     pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
@@ -230,13 +268,15 @@ impl Replica {
         }
     }
 
-    /// Merges another node's records. Returns the resulting key changes whose event type is in `events`.
+    /// Merges the records of another node, which has all deletes up to `sender_current_until`. Returns the resulting
+    /// key changes whose event type is in `events`.
     ///
     /// # Errors
     /// The records are malformed. Nothing is changed.
     pub fn merge_records(
         &mut self,
         records: &[u8],
+        sender_current_until: Stamp,
         now_ms: u64,
         events: EventSet,
     ) -> Result<Vec<Change>, DeserializeError> {
@@ -257,12 +297,18 @@ impl Replica {
                 }
                 RecordKey::Floor => continue,
             };
-            self.merge_record(record, hash, now_ms);
+            self.merge_record(record, hash, sender_current_until, now_ms);
         }
         Ok(self.sink.take())
     }
 
-    fn merge_record(&mut self, record: Record<'_>, hash: Hash64, now_ms: u64) {
+    fn merge_record(
+        &mut self,
+        record: Record<'_>,
+        hash: Hash64,
+        sender_current_until: Stamp,
+        now_ms: u64,
+    ) {
         let (db, remote) = (record.db, record.state);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
@@ -272,42 +318,48 @@ impl Replica {
                 && remote
                     .start_stamps()
                     .all(|started| started <= metadata.floor);
+            let is_purged = !remote.is_live(now_ms)
+                && remote.stamps.deletion_stamp(now_ms)
+                    <= self.purge_watermark.max(self.collector.dropped_until);
             // Ignore a record that predates the last flush (flushes replicate separately), and a delete whose tombstone
-            // was already purged.
-            if is_below || !remote.has_data() && remote.stamps.newest_stamp <= self.purge_watermark
-            {
+            // was already purged or dropped.
+            if is_below || is_purged {
                 return;
             }
         }
+        let kept_key = tombstone.and_then(|tombstone| Some(&tombstone.data.as_ref()?.key[..]));
         let key = match (record.subject, entry) {
-            (RecordKey::Key(key), _) => key.to_vec(),
-            (_, entry) => entry.map_or_else(Vec::new, |entry| entry.key().to_vec()),
+            (RecordKey::Key(key), _) => key,
+            (_, Some(entry)) => entry.key(),
+            (_, None) => kept_key.unwrap_or_default(),
         };
-        let before = match (entry, tombstone) {
-            (Some(entry), _) => metadata.state_of(hash, entry),
-            (None, tombstone) => CrdtState {
-                stamps: tombstone.map(Tombstone::stamps).unwrap_or_default(),
-                ..CrdtState::default()
+        let (key, has_tombstone) = (key.to_vec(), tombstone.is_some());
+        let before = match entry {
+            Some(entry) => metadata.state_of(hash, entry),
+            None => tombstone.map(Tombstone::state).unwrap_or_default(),
+        };
+        let knowledge = Knowledge {
+            now_ms,
+            floor: metadata.floor,
+            // Nothing is forgotten of a key that has its tombstone.
+            purge_watermark: match has_tombstone {
+                true => Stamp::default(),
+                false => self.purge_watermark,
             },
+            is_sender_stale: sender_current_until < self.purge_watermark,
         };
-        let mut merged = before.clone();
-        if metadata.floor > Stamp::default() {
-            merged.merge(&CrdtState::from_deletion_stamp(metadata.floor.next()));
-        }
-        match tombstone {
-            // If the key has a local tombstone, a plain merge is safe. Otherwise the key may have been deleted and its
-            // tombstone purged, and the merge must not resurrect it.
-            Some(_) => merged.merge(&remote),
-            None => merged.merge_after_purge(&remote, self.purge_watermark),
-        }
-        // If the merged state has updates that the sender lacks, queue the key to be pushed to the peers.
-        let sender_is_stale = merged.stamps.write_stamp > remote.stamps.write_stamp
-            || merged.contributions != remote.contributions;
-        if sender_is_stale && self.has_peers {
+        let mut own = metadata.own_increments(hash);
+        let new_id = || new_contribution_id(&mut self.rng);
+        let merged = reconcile(&before, &mut own, &remote, knowledge, new_id);
+        let has_news = merged.differs_from(&remote, now_ms);
+        if has_news && self.has_peers {
             metadata.dirty_keys.insert(hash);
         }
-        if merged != before {
-            self.store_state((db, record.slot), hash, &key, merged, now_ms);
+        // A tombstone that the sender lacks starts to age again, so that it outlasts the sender's response to it. One
+        // that has live data was created while the clock was ahead.
+        if merged != before || has_tombstone && (has_news || merged.is_live(now_ms)) {
+            self.remember_exposure(db.into(), hash, before.stamps.newest_stamp);
+            self.store_state((db, record.slot), (hash, &key), (merged, own), now_ms);
         }
     }
 
@@ -315,32 +367,32 @@ impl Replica {
     pub(super) fn store_state(
         &mut self,
         (db, slot): (u8, u16),
-        hash: Hash64,
-        key: &[u8],
-        state: CrdtState,
+        (hash, key): (Hash64, &[u8]),
+        (state, own): (CrdtState, OwnIncrements),
         now_ms: u64,
     ) {
         let stamps = state.stamps;
         let database = self.keyspace.db_mut(db.into());
-        let exists = database.table().find(hash, |_| true).is_some();
+        let entry = database.table().find(hash, |_| true);
+        let previous = entry.map(|entry| Stamp(entry.version()));
         let version = stamps.newest_stamp.0;
         let mut handle = WriteHandle::new(database, &mut self.sink, db.into(), now_ms, version);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.newest_stamp = metadata.newest_stamp.max(stamps.newest_stamp);
         let text = state.visible_value().filter(|_| state.is_live(now_ms));
         let Some(text) = text else {
-            if exists {
+            if previous.is_some() {
                 handle.remove(key);
             }
             metadata.key_meta.remove(&hash);
-            return self.add_tombstone(db, hash, slot, stamps);
+            let data = state.has_data().then(|| ExpiredData::new(key, state));
+            let previous = previous.unwrap_or_default();
+            return self.add_tombstone((db, slot), hash, (stamps, previous), data);
         };
         let value = Value::String(Text::from_bytes_detect_int(&text));
         handle.set(key, value, stamps.expires_at_ms);
-        metadata.tombstones.remove(&hash.sort_key());
-        let before = metadata.key_meta.remove(&hash);
-        let local_contribution_id =
-            before.and_then(|meta| Some(meta.counter?.local_contribution_id));
+        metadata.tombstones.remove(hash.sort_key());
+        metadata.key_meta.remove(&hash);
         let is_counter = !state.contributions.is_empty();
         let base_value = state.value.as_deref().map(parse_counter_base);
         let counter = match base_value {
@@ -349,11 +401,7 @@ impl Replica {
             base_value => is_counter.then(|| {
                 Box::new(Counter {
                     base_value: base_value.flatten(),
-                    local_contribution_id: local_contribution_id
-                        .filter(|local_contribution_id| {
-                            has_counter_contribution(&state, *local_contribution_id)
-                        })
-                        .unwrap_or(0),
+                    own,
                     contributions: state.contributions,
                 })
             }),
@@ -369,13 +417,6 @@ impl Replica {
             metadata.key_meta.insert(hash, meta);
         }
     }
-}
-
-fn has_counter_contribution(state: &CrdtState, id: u64) -> bool {
-    let contributions = &state.contributions;
-    contributions
-        .binary_search_by_key(&id, |contribution| contribution.id)
-        .is_ok()
 }
 
 /// Appends the record of an existing key.

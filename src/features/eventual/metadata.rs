@@ -1,13 +1,14 @@
 //! The CRDT metadata of one eventually consistent database: timestamps ([`Stamp`]), counters and tombstones.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::FixedState;
 
 use crate::data::keyspace::{EntryRef, Hash64};
 
 use super::Stamp;
-use super::state::{CounterContribution, CrdtState, KeyStamps};
+use super::model::{CounterContribution, CrdtState, KeyStamps, OwnIncrements};
+use super::tombstones::{Tombstone, Tombstones};
 
 /// Extra metadata for a key that was incremented, or whose expiry changed, after its last `SET`. The key's newest
 /// timestamp is not here: it is stored as the version of the keyspace entry.
@@ -24,45 +25,19 @@ pub struct KeyMeta {
 pub struct Counter {
     /// The value of the last `SET`; `None` if an increment created the key.
     pub base_value: Option<i64>,
-    /// The id of the contribution that this replica adds its increments to, or 0 if it has none yet.
-    pub local_contribution_id: u64,
+    pub own: OwnIncrements,
     /// The contributions of all nodes, sorted by id.
     pub contributions: Vec<CounterContribution>,
-}
-
-/// The record of a deleted or expired key.
-#[derive(Debug, Clone, Copy)]
-pub struct Tombstone {
-    pub write_stamp: Stamp,
-    pub expiry_stamp: Stamp,
-    /// The key's expiry time in Unix ms, or 0 if the key was deleted explicitly.
-    pub expires_at_ms: u64,
-    pub slot: u16,
-    /// When this replica created the tombstone, in seconds on the monotonic clock.
-    pub created_at_s: u32,
-}
-
-impl Tombstone {
-    pub fn stamps(&self) -> KeyStamps {
-        KeyStamps {
-            write_stamp: self.write_stamp,
-            expiry_stamp: self.expiry_stamp,
-            newest_stamp: self.newest_stamp(),
-            expires_at_ms: self.expires_at_ms,
-        }
-    }
-
-    pub fn newest_stamp(&self) -> Stamp {
-        self.write_stamp.max(self.expiry_stamp)
-    }
 }
 
 /// The CRDT metadata of one database.
 #[derive(Default)]
 pub struct DatabaseMetadata {
     pub key_meta: HashMap<Hash64, KeyMeta, FixedState>,
-    /// Keyed by scan position ([`Hash64::sort_key`]).
-    pub tombstones: BTreeMap<u64, Tombstone>,
+    pub tombstones: Tombstones,
+    /// The keys that were exposed when they changed during an outage (`collection.rs`), each with the
+    /// [`Tombstone::data_stamp`] that its first such change has replaced.
+    pub exposed_keys: HashMap<Hash64, Stamp, FixedState>,
     /// The timestamp up to which the database was flushed or evicted. A value that was written, or a counter
     /// contribution that was started, at or before the floor counts as deleted.
     pub floor: Stamp,
@@ -86,10 +61,13 @@ impl DatabaseMetadata {
 
     #[inline]
     pub fn tombstone(&self, hash: Hash64) -> Option<&Tombstone> {
-        match self.tombstones.is_empty() {
-            true => None,
-            false => self.tombstones.get(&hash.sort_key()),
-        }
+        self.tombstones.get(hash.sort_key())
+    }
+
+    /// This node's part of a counter.
+    pub fn own_increments(&self, hash: Hash64) -> OwnIncrements {
+        let counter = self.key_meta(hash).and_then(|meta| meta.counter.as_deref());
+        counter.map(|one| one.own.clone()).unwrap_or_default()
     }
 
     /// The timestamps and expiry of an existing key.

@@ -23,7 +23,7 @@ use crate::base::slot::SLOTS;
 use crate::data::value::{ByteReader, DeserializeError};
 
 use super::Stamp;
-use super::state::{CounterContribution, CrdtState, KeyStamps};
+use super::model::{CounterContribution, CrdtState, KeyStamps};
 
 const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;

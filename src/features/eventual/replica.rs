@@ -6,14 +6,13 @@
 
 use std::sync::Arc;
 
-use crate::base::clock;
 use crate::base::limits::DATABASES;
 use crate::base::metrics::Timing;
 use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
 use crate::command::{
     ChangeOrigin, Context, Dataset, Fanout, Flags, Listener, LongScript, PermissionDenial, Renames,
-    Rng, ScriptMode, Spec, Visibility, counter_increment, run,
+    Rng, ScriptMode, Spec, Visibility, counter_increment, deletes_unconditionally, run,
 };
 use crate::data::acl::User;
 use crate::data::keyspace::{
@@ -22,8 +21,10 @@ use crate::data::keyspace::{
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::Stamp;
-use super::metadata::{Counter, DatabaseMetadata, KeyMeta, Tombstone};
-use super::state::{CounterContribution, CrdtState, KeyStamps};
+use super::collection::Collector;
+use super::metadata::{Counter, DatabaseMetadata, KeyMeta};
+use super::model::{CounterContribution, CrdtState, KeyStamps};
+use super::tombstones::{ExpiredData, Tombstones};
 
 /// The key events that require an update of the CRDT metadata.
 pub(super) const METADATA_EVENTS: EventSet = EventSet::from_events(&[
@@ -52,8 +53,9 @@ pub struct Replica {
     pub(super) cluster_purge_watermark: Stamp,
     /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
-    /// Where tombstone GC resumes: database and scan position.
-    pub(super) purge_cursor: (usize, u64),
+    pub(super) collector: Collector,
+    /// A floor has risen since the floors were last pushed.
+    pub(super) has_new_floor: bool,
     /// Keys taken from `DatabaseMetadata::dirty_keys` and not yet pushed.
     pub(super) unsent_keys: Vec<(u8, Hash64)>,
     /// Which databases are eventual: bit n for database n.
@@ -64,7 +66,7 @@ pub struct Replica {
     changed_catalog: Option<Arc<Catalog>>,
     /// The key events that the running command has caused.
     recorded_events: Vec<KeyEvent>,
-    /// One item for each key that the running command may write.
+    /// One item for each key that the running command may write, sorted by scan position.
     key_updates: Vec<KeyUpdate>,
 }
 
@@ -127,6 +129,8 @@ struct KeyUpdate {
     stamps: KeyStamps,
     /// For a missing or expired key: all state older than this timestamp is deleted.
     deletion_cutoff: Stamp,
+    /// What the tombstone keeps if the command finds the key expired.
+    expired_data: Option<Box<ExpiredData>>,
     exists: bool,
     is_changed: bool,
     creates_counter: bool,
@@ -165,7 +169,7 @@ impl KeyUpdate {
             (Event::ExpirySet | Event::ExpiryRemoved, _) => self.stamps.expiry_stamp = stamp,
             (Event::Removed, _) => {
                 (self.stamps.write_stamp, self.stamps.expiry_stamp) = (stamp, stamp);
-                self.stamps.expires_at_ms = 0;
+                (self.stamps.expires_at_ms, self.expired_data) = (0, None);
                 (self.exists, self.slot, self.increment_count) = (false, event.slot, 0);
             }
             (Event::Expired, _) => {
@@ -182,6 +186,28 @@ struct EventRecorder<'e, L> {
     listener: &'e mut L,
     recorded_events: &'e mut Vec<KeyEvent>,
     hasher: &'e Table,
+    /// Whether deleting a missing key leaves a tombstone.
+    records_missing_keys: bool,
+}
+
+impl<L> EventRecorder<'_, L> {
+    /// Records a command's keys as deleted, if that is what it does. A key that is missing here needs a tombstone too:
+    /// its write may be on the way, or another node may have renewed it.
+    #[inline]
+    fn record_deletes(&mut self, spec: &Spec, args: Args<'_>) {
+        if !self.records_missing_keys || !deletes_unconditionally(spec, args) {
+            return;
+        }
+        spec.for_each_key(args, |index| {
+            let key = args.get(index);
+            self.recorded_events.push(KeyEvent {
+                hash: self.hasher.hash(key),
+                slot: slot_of(key),
+                event: Event::Removed,
+                increment: None,
+            });
+        });
+    }
 }
 
 impl<L: Listener> Listener for EventRecorder<'_, L> {
@@ -199,6 +225,7 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
     }
 
     fn on_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.record_deletes(spec, args);
         self.listener.on_script_call(db, spec, args);
     }
 
@@ -269,7 +296,8 @@ impl Replica {
             purge_watermark: Stamp::default(),
             cluster_purge_watermark: Stamp::default(),
             has_peers: false,
-            purge_cursor: (0, 0),
+            collector: Collector::default(),
+            has_new_floor: false,
             unsent_keys: Vec::new(),
             database_mask: 0,
             flush_floor: Stamp::default(),
@@ -285,24 +313,18 @@ impl Replica {
 
     /// The key count, tombstone count and memory use. O(databases).
     pub fn stats(&self) -> ReplicaStats {
-        let tombstones = self
-            .metadata_by_db
-            .iter()
-            .map(|metadata| metadata.tombstones.len())
-            .sum();
-        let meta_count: usize = self
-            .metadata_by_db
-            .iter()
-            .map(|metadata| metadata.key_meta.len())
-            .sum();
-        let databases = || self.keyspace.databases();
-        ReplicaStats {
-            keys: databases().map(|db| db.len()).sum(),
-            tombstones,
-            bytes: databases().map(|db| db.memory_bytes()).sum::<usize>()
-                + tombstones * 2 * size_of::<(u64, Tombstone)>()
-                + meta_count * 2 * size_of::<(Hash64, KeyMeta)>(),
+        let mut stats = ReplicaStats::default();
+        for (database, metadata) in self.keyspace.databases().zip(&self.metadata_by_db) {
+            stats.add(ReplicaStats {
+                keys: database.len(),
+                tombstones: metadata.tombstones.count(),
+                bytes: database.memory_bytes()
+                    + metadata.tombstones.bytes()
+                    + metadata.key_meta.len() * 2 * size_of::<(Hash64, KeyMeta)>()
+                    + metadata.exposed_keys.len() * 2 * size_of::<(Hash64, Stamp)>(),
+            });
         }
+        stats
     }
 
     /// Sets which databases are eventual (bit n for database n), and empties those whose bit changes.
@@ -327,7 +349,7 @@ impl Replica {
         if self.has_peers && !has_peers {
             for metadata in &mut self.metadata_by_db {
                 metadata.dirty_keys.clear();
-                metadata.tombstones.clear();
+                metadata.tombstones = Tombstones::default();
             }
         }
         if has_peers && !self.has_peers {
@@ -381,6 +403,7 @@ impl Replica {
             is_legacy: false,
             is_origin: true,
             is_no_touch: false,
+            is_map_write: false,
             script_mode: ScriptMode {
                 is_unlogged: true,
                 ..ScriptMode::default()
@@ -396,7 +419,9 @@ impl Replica {
             listener,
             recorded_events: &mut self.recorded_events,
             hasher: &self.hasher,
+            records_missing_keys: self.has_peers,
         };
+        recorder.record_deletes(request.spec, args);
         run(
             request.spec,
             &mut context,
@@ -457,7 +482,7 @@ impl Replica {
             self.on_flush(db, floor);
         }
         for (hash, slot, stamps) in ahead {
-            self.add_tombstone(db, hash, slot, stamps);
+            self.add_tombstone((db, slot), hash, (stamps, stamps.write_stamp), None);
             self.metadata_by_db[usize::from(db)].dirty_keys.insert(hash);
         }
     }
@@ -473,8 +498,10 @@ impl Replica {
             &self.metadata_by_db[usize::from(db)],
             self.keyspace.db(db.into()).table(),
         );
-        let cluster_purge_watermark = self.cluster_purge_watermark.max(metadata.floor);
-        let mut stamp = Stamp::from_unix_ms(now_ms).max(cluster_purge_watermark.next());
+        // All earlier data of a missing key is gone up to here.
+        let forgotten = self.purge_watermark.max(metadata.floor);
+        let cluster_forgotten = self.cluster_purge_watermark.max(forgotten);
+        let mut stamp = Stamp::from_unix_ms(now_ms).max(cluster_forgotten.next());
         if !spec.has_keys() {
             // The timestamp of a flush must be at least as new as the keys that it removes.
             return match self.flush_floor {
@@ -482,7 +509,7 @@ impl Replica {
                 floor => floor,
             };
         }
-        let updates = &mut self.key_updates;
+        let mut updates = std::mem::take(&mut self.key_updates);
         updates.clear();
         spec.for_each_key(args, |arg_index| {
             let key = args.get(arg_index);
@@ -492,12 +519,12 @@ impl Replica {
                 Some(entry) => metadata.stamps_of(hash, entry),
                 None => metadata
                     .tombstone(hash)
-                    .map(Tombstone::stamps)
+                    .map(|tombstone| tombstone.stamps)
                     .unwrap_or_default(),
             };
             let is_absent = entry.is_none_or(|entry| entry.is_expired(now_ms));
             let deletion_cutoff = match is_absent {
-                true => stamps.deletion_stamp(now_ms).max(metadata.floor).next(),
+                true => stamps.deletion_stamp(now_ms).max(forgotten).next(),
                 false => Stamp::default(),
             };
             stamp = stamp.max(stamps.newest_stamp).max(deletion_cutoff).next();
@@ -506,6 +533,9 @@ impl Replica {
                 slot: 0,
                 stamps,
                 deletion_cutoff,
+                expired_data: entry
+                    .filter(|_| is_absent)
+                    .and_then(|entry| self.data_to_keep(db.into(), hash, entry)),
                 exists: entry.is_some(),
                 is_changed: false,
                 creates_counter: false,
@@ -513,6 +543,11 @@ impl Replica {
                 increment_sum: 0,
             });
         });
+        if updates.len() > 1 {
+            updates.sort_unstable_by_key(|update| update.hash.sort_key());
+            updates.dedup_by_key(|update| update.hash);
+        }
+        self.key_updates = updates;
         stamp
     }
 
@@ -522,26 +557,24 @@ impl Replica {
             std::mem::take(&mut self.recorded_events),
             std::mem::take(&mut self.key_updates),
         );
-        let mut last_match = 0;
         for key_event in events.drain(..) {
             if key_event.event == Event::Flushed {
                 self.on_flush(db, stamp);
                 continue;
             }
-            // Events mostly arrive in key order, so the search starts at the last match.
-            let indexes = (last_match..updates.len()).chain(0..last_match);
-            if let Some(index) = { indexes }.find(|index| updates[*index].hash == key_event.hash) {
-                last_match = index;
+            let position = key_event.hash.sort_key();
+            if let Ok(index) = updates.binary_search_by_key(&position, |one| one.hash.sort_key()) {
                 updates[index].apply(&key_event, stamp);
             }
         }
         for update in updates.drain(..).filter(|update| update.is_changed) {
-            self.store_update(db, &update, stamp);
+            self.store_update(db, update, stamp);
         }
         (self.recorded_events, self.key_updates) = (events, updates);
     }
 
-    fn store_update(&mut self, db: u8, update: &KeyUpdate, stamp: Stamp) {
+    fn store_update(&mut self, db: u8, update: KeyUpdate, stamp: Stamp) {
+        self.remember_exposure(db.into(), update.hash, update.stamps.newest_stamp);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         metadata.newest_stamp = metadata.newest_stamp.max(stamp);
         if self.has_peers {
@@ -549,12 +582,15 @@ impl Replica {
         }
         if !update.exists {
             metadata.key_meta.remove(&update.hash);
-            self.add_tombstone(db, update.hash, update.slot, update.stamps);
+            self.add_tombstone(
+                (db, update.slot),
+                update.hash,
+                (update.stamps, update.stamps.newest_stamp),
+                update.expired_data,
+            );
             return;
         }
-        if !metadata.tombstones.is_empty() {
-            metadata.tombstones.remove(&update.hash.sort_key());
-        }
+        metadata.tombstones.remove(update.hash.sort_key());
         if update.stamps.write_stamp == stamp {
             if !metadata.key_meta.is_empty() {
                 metadata.key_meta.remove(&update.hash);
@@ -578,49 +614,38 @@ impl Replica {
                     ..Counter::default()
                 })
             });
-            counter.add_local_increments(update, stamp, &mut self.rng);
+            counter.add_local_increments(&update, stamp, &mut self.rng);
+            if self.has_peers {
+                let outage_start = self.collector.progress.outage_start;
+                counter
+                    .own
+                    .record(stamp, update.increment_sum, outage_start);
+            }
         }
         metadata.key_meta.insert(update.hash, meta);
     }
 
-    /// Adds a tombstone, which is kept while another node may have missed the delete.
-    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, stamps: KeyStamps) {
-        if !self.has_peers {
-            return;
-        }
-        let tombstone = Tombstone {
-            write_stamp: stamps.write_stamp,
-            expiry_stamp: stamps.expiry_stamp,
-            expires_at_ms: stamps.expires_at_ms,
-            slot,
-            created_at_s: (clock::monotonic_ms() / 1000) as u32,
-        };
-        let metadata = &mut self.metadata_by_db[usize::from(db)];
-        metadata.tombstones.insert(hash.sort_key(), tombstone);
-    }
-
-    /// Resets a database's metadata after a flush, keeping the tombstones above the floor.
+    /// Resets a database's metadata after a flush. The tombstones stay until they are collected.
     fn on_flush(&mut self, db: u8, floor: Stamp) {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let floor = floor.max(metadata.floor);
-        let mut tombstones = std::mem::take(&mut metadata.tombstones);
-        tombstones.retain(|_, tombstones| tombstones.newest_stamp() > floor);
         *metadata = DatabaseMetadata {
             floor,
             newest_stamp: floor,
-            tombstones,
+            tombstones: std::mem::take(&mut metadata.tombstones),
             ..DatabaseMetadata::default()
         };
+        self.has_new_floor = true;
     }
 }
 
 impl Counter {
     /// Adds a local command's increments to this replica's contribution.
     fn add_local_increments(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
-        if self.local_contribution_id == 0 {
-            self.local_contribution_id = rng.next_u64().max(1);
+        if self.own.id == 0 {
+            self.own.id = new_contribution_id(rng);
         }
-        let local_contribution_id = self.local_contribution_id;
+        let local_contribution_id = self.own.id;
         match self
             .contributions
             .binary_search_by_key(&local_contribution_id, |contribution| contribution.id)
@@ -643,6 +668,10 @@ impl Counter {
             }
         }
     }
+}
+
+pub(super) fn new_contribution_id(rng: &mut Rng) -> u64 {
+    rng.next_u64().max(1)
 }
 
 /// Parses a counter's base value.

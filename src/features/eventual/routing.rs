@@ -7,15 +7,16 @@ use crate::client::{
     Client, DirectCommands, Flow, INTERNAL_CLIENT, Request, encode_client_command,
 };
 use crate::command::{
-    Combine, Group, Route, Spec, built_in_command, by_id, mutation, user_or_deny_all,
+    Combine, Group, Route, Spec, built_in_command, check_flush_args, decode_queued_command,
+    mutation, user_or_deny_all,
 };
 use crate::net::resp::{Args, CommandCost, Error, Protocol, Reply, Span};
 use crate::shard::{Caller, CallerPath};
 
 use super::databases::EventualRunner;
 use super::host::{Host, ReplicaRequest, ReplicaResponse, ResponseJoin};
+use super::model::Stamp;
 use super::replica;
-use super::stamp::Stamp;
 
 /// Which cores have the keys of a command.
 enum TargetCores {
@@ -29,8 +30,8 @@ enum TargetCores {
 }
 
 const CROSS_SLOT: Error = Error::from_static(
-    "CROSSSLOT Keys in request don't hash to the same slot: in an eventual database, scripts and MSETNX need \
-     that",
+    "CROSSSLOT Keys in request don't hash to the same slot: in an eventual database, scripts, custom commands and \
+     MSETNX need that",
 );
 
 pub const WATCH_UNSUPPORTED: Error = Error::from_static(
@@ -38,9 +39,19 @@ pub const WATCH_UNSUPPORTED: Error = Error::from_static(
      with a log",
 );
 
+pub const WAIT_UNSUPPORTED: Error = Error::from_static(
+    "ERR WAIT and WAITAOF are refused after a write to an eventual database: no disk and no other node confirms \
+     it. Use a database with a log",
+);
+
 pub const DURABILITY_UNSUPPORTED: Error = Error::from_static(
-    "ERR WITH DURABILITY is refused in an eventual database: a write waits for no other node. Use a database \
-     with a log",
+    "ERR a durability level is refused in an eventual database: a write waits for no disk and no other node. \
+     Use a database with a log",
+);
+
+pub const CONSISTENCY_UNSUPPORTED: Error = Error::from_static(
+    "ERR a consistency level other than stale is refused in an eventual database: a read sees only this \
+     node's copy. Use a database with a log",
 );
 
 /// Multi-key commands that treat each key independently, so they can run as one subrequest per core.
@@ -127,7 +138,7 @@ impl<H: Host> EventualRunner<'_, H> {
     /// Runs a command on this core's replica.
     #[inline]
     fn run_local(&mut self, client: &mut Client, request: Request<'_>) {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let (caller, login) = (client.caller(self.state.core, id, 0), &client.session.login);
         let command = replica::Request {
             spec,
@@ -229,8 +240,8 @@ impl<H: Host> EventualRunner<'_, H> {
     ) -> Reply<'static> {
         let mut spans = Vec::new();
         let found = mutation::parse_header(command).and_then(|header| {
-            let args = mutation::parse_args(command, header, &mut spans)?;
-            Some((header, by_id(header.id)?, args))
+            let (spec, _, args) = decode_queued_command(command, &mut spans)?;
+            Some((header, spec, args))
         });
         let now_ms = self.now_ms;
         let is_memory_full = self.state.is_out_of_memory();
@@ -281,16 +292,13 @@ impl<H: Host> EventualRunner<'_, H> {
 
     /// Runs a keyless command on every shard.
     fn scatter_to_all(&mut self, client: &mut Client, request: Request<'_>) -> Result<(), Error> {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let (Route::ReadAll(combine) | Route::WriteAll(combine)) = spec.route else {
             return Ok(());
         };
         let mut command = Vec::new();
         if spec.writes() {
-            let is_known = args.len() == 1 || args.is(1, "async") || args.is(1, "sync");
-            if !is_known || args.len() > 2 {
-                return Err(Error::SYNTAX);
-            }
+            check_flush_args(args)?;
             command = self.encode_flush(spec, client.session.db);
         } else {
             let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
@@ -314,7 +322,7 @@ impl<H: Host> EventualRunner<'_, H> {
         request: Request<'_>,
         cores: Vec<usize>,
     ) -> Result<(), Error> {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let step = if spec.name == "mset" { 2 } else { 1 };
         if !(args.len() - 1).is_multiple_of(step) {
             return Err(Error::arity(spec.name));
@@ -386,9 +394,9 @@ impl<H: Host> EventualRunner<'_, H> {
         command
     }
 
-    /// Implements `FLUSHALL` for the eventually consistent databases, on every shard. The other databases are flushed
-    /// through the Raft log.
-    pub fn flush_all(&mut self) {
+    /// Implements `FLUSHALL` for the eventually consistent databases, on every shard, after the others were flushed
+    /// through the Raft log. Then fills the reply slot `to` (client id and sequence number) with nothing.
+    pub fn flush_all(&mut self, to: (u64, u32)) {
         let flushdb = built_in_command("flushdb");
         let caller = Caller {
             client: INTERNAL_CLIENT,
@@ -398,14 +406,13 @@ impl<H: Host> EventualRunner<'_, H> {
             path: CallerPath::Direct,
             protocol: Protocol::Resp2,
         };
-        let layout = self.state.layout;
+        let (layout, mut requests) = (self.state.layout, Vec::new());
         for db in (0..16).filter(|db| self.state.is_eventually_consistent(*db)) {
             let request = ReplicaRequest::Command(self.encode_flush(flushdb, db), caller);
-            let requests = (0..layout.shards).map(|shard| (layout.core_of(shard), request.clone()));
-            let join = ResponseJoin::Combined(Combine::First);
-            self.host
-                .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
+            requests
+                .extend((0..layout.shards).map(|shard| (layout.core_of(shard), request.clone())));
         }
+        self.host.scatter(to, ResponseJoin::Silent, None, requests);
     }
 }
 

@@ -1,9 +1,15 @@
 //! Convergence tests for eventually consistent databases: replicas with skewed clocks, whose messages are lost or
 //! delayed.
 
+#[path = "history_tests.rs"]
+mod histories;
+#[path = "outage_tests.rs"]
+mod outages;
+
 use std::collections::{BTreeMap, HashMap};
 
 use crate::base::clock;
+use crate::base::limits::EVENTUAL_CLOCK_ERROR_MS;
 use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::{Catalog, CatalogChange};
 use crate::command::{Listener, by_name};
@@ -21,6 +27,37 @@ const HOUR_MS: i64 = 3_600_000;
 struct Node {
     replicas: Vec<Replica>,
     clock_skew_ms: i64,
+    /// When it last compared its keys with each node.
+    compared_ms: HashMap<usize, u64>,
+}
+
+impl Node {
+    fn new(shards: usize) -> Node {
+        let replica = |shard| {
+            let mut replica = Replica::new((shard, shards), 7);
+            replica.set_databases(1);
+            replica.set_sync_status(true, Stamp::default(), Stamp::default());
+            replica
+        };
+        Node {
+            replicas: (0..shards).map(replica).collect(),
+            clock_skew_ms: 0,
+            compared_ms: HashMap::new(),
+        }
+    }
+
+    fn compared_until(&self, other: usize) -> Stamp {
+        let compared_ms = self.compared_ms.get(&other).copied().unwrap_or(0);
+        Stamp::from_unix_ms(compared_ms.saturating_sub(EVENTUAL_CLOCK_ERROR_MS))
+    }
+
+    /// Runs a whole pass of tombstone collection.
+    fn collect(&mut self, progress: PeerProgress, now_ms: u64) {
+        for replica in &mut self.replicas {
+            replica.set_peer_progress(progress);
+            while replica.collect_tombstones(now_ms) {}
+        }
+    }
 }
 
 struct TestCluster {
@@ -36,20 +73,8 @@ impl TestCluster {
         catalog
             .apply_change(CatalogChange::from_settings(&[setting]))
             .unwrap();
-        let node = |shards: &usize| {
-            let replica = |shard| {
-                let mut replica = Replica::new((shard, *shards), 7);
-                replica.set_databases(1);
-                replica.set_sync_status(true, Stamp::default(), Stamp::default());
-                replica
-            };
-            Node {
-                replicas: (0..*shards).map(replica).collect(),
-                clock_skew_ms: 0,
-            }
-        };
         TestCluster {
-            nodes: shards.iter().map(node).collect(),
+            nodes: shards.iter().copied().map(Node::new).collect(),
             now_ms: NOW_MS,
             catalog,
         }
@@ -101,26 +126,33 @@ impl TestCluster {
         text.map(String::from)
     }
 
-    fn merge_into_node(&mut self, to: usize, records: &[u8]) {
+    fn merge_into_node(&mut self, from: usize, to: usize, records: &[u8]) {
+        let current_until = (self.nodes[to].compared_until(from)).max(self.purge_watermark(from));
         let now_ms = self.node_time_ms(to);
         for replica in &mut self.nodes[to].replicas {
             replica
-                .merge_records(records, now_ms, EventSet::NONE)
+                .merge_records(records, current_until, now_ms, EventSet::NONE)
                 .unwrap();
         }
+    }
+
+    /// The records that a node pushes next.
+    fn take_changes(&mut self, node: usize) -> Vec<u8> {
+        let mut records = Vec::new();
+        for replica in &mut self.nodes[node].replicas {
+            replica.encode_floors(&mut records);
+            while replica.encode_changed_keys(usize::MAX, &mut records) {}
+        }
+        records
     }
 
     /// Pushes each node's changes to the others, dropping a message when `is_lost` returns true.
     fn push_changes(&mut self, mut is_lost: impl FnMut() -> bool) {
         for from in 0..self.nodes.len() {
-            let mut records = Vec::new();
-            for replica in &mut self.nodes[from].replicas {
-                replica.encode_floors(&mut records);
-                while replica.encode_changed_keys(usize::MAX, &mut records) {}
-            }
+            let records = self.take_changes(from);
             for to in (0..self.nodes.len()).filter(|to| *to != from) {
                 if !is_lost() {
-                    self.merge_into_node(to, &records);
+                    self.merge_into_node(from, to, &records);
                 }
             }
         }
@@ -180,9 +212,11 @@ impl TestCluster {
             .collect();
         let differs = !to_send.is_empty() || !to_fetch.is_empty();
         let records = self.fetch_records(node, to_send.into_iter());
-        self.merge_into_node(other, &records);
+        self.merge_into_node(node, other, &records);
         let records = self.fetch_records(other, to_fetch.into_iter());
-        self.merge_into_node(node, &records);
+        self.merge_into_node(other, node, &records);
+        self.nodes[node].compared_ms.insert(other, self.now_ms);
+        self.nodes[other].compared_ms.insert(node, self.now_ms);
         differs
     }
 
@@ -232,10 +266,12 @@ impl TestCluster {
     /// Purges all tombstones of a node.
     fn purge_tombstones(&mut self, node: usize) {
         let later_ms = self.now_ms + 2 * HOUR_MS as u64;
-        for replica in &mut self.nodes[node].replicas {
-            for _ in 0..20 {
-                replica.purge_tombstones(clock::monotonic_ms() + 10_000, later_ms);
-            }
+        let progress = PeerProgress {
+            purge_before_ms: clock::monotonic_ms() + 10_000,
+            ..PeerProgress::default()
+        };
+        self.nodes[node].collect(progress, later_ms);
+        for replica in &self.nodes[node].replicas {
             assert_eq!(replica.stats().tombstones, 0);
         }
         // All nodes learn the timestamp up to which tombstones were purged, and give new writes a later one.
@@ -498,11 +534,10 @@ fn replicas_converge_despite_random_writes_clock_skew_and_message_loss() {
                             Some(value) => format!("set {key} {value}"),
                             None => format!("del {key}"),
                         };
-                        if cluster.run(node, &request) != ":0\r\n" {
-                            let written = cluster.write_stamp(node, &key);
-                            let known = newest.entry(key).or_default();
-                            *known = known.clone().max((written, value));
-                        }
+                        cluster.run(node, &request);
+                        let written = cluster.write_stamp(node, &key);
+                        let known = newest.entry(key).or_default();
+                        *known = known.clone().max((written, value));
                     }
                 }
             }
@@ -530,6 +565,105 @@ fn replicas_converge_despite_random_writes_clock_skew_and_message_loss() {
                 }
             }
         }
+    }
+}
+
+/// The delete may overtake the write, as when a client's requests go to several nodes.
+#[test]
+fn deleting_a_key_that_has_not_arrived_deletes_it() {
+    let script = "return(redis.call('unlink',KEYS[1]))";
+    for delete in [
+        "del key",
+        "getdel key",
+        "delex key",
+        &format!("eval {script} 1 key"),
+    ] {
+        let mut cluster = TestCluster::new(&[1, 1]);
+        cluster.run(0, "set key stale");
+        cluster.now_ms += 1;
+        cluster.run(1, delete);
+        cluster.sync_until_converged();
+        assert!(
+            (0..2).all(|node| cluster.get(node, "key").is_none()),
+            "{delete}"
+        );
+    }
+}
+
+/// The cut-off node renews its old copy, which no longer is the key's newest value.
+#[test]
+fn a_replaced_key_keeps_its_tombstone_during_an_outage() {
+    for lines in [
+        &["set key new px 10"][..],
+        &["del key", "set key new px 10"],
+    ] {
+        let mut cluster = TestCluster::new(&[1, 1]);
+        cluster.run(0, "set key old px 100000");
+        cluster.now_ms += 5000;
+        cluster.sync_until_converged();
+        let progress = PeerProgress {
+            compared_until: cluster.nodes[0].compared_until(1),
+            outage_start: Stamp::from_unix_ms(cluster.now_ms),
+            delivered_to_reachable: Stamp::INFINITY,
+            ..PeerProgress::default()
+        };
+        cluster.nodes[0].replicas[0].set_tombstone_budget(usize::MAX, true);
+        cluster.nodes[0].collect(progress, cluster.now_ms);
+        cluster.now_ms += 5000;
+        lines.iter().for_each(|line| drop(cluster.run(0, line)));
+        cluster.now_ms += 5000;
+        cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, EventSet::NONE);
+        cluster.nodes[0].collect(progress, cluster.now_ms);
+        assert_eq!(cluster.run(1, "expire key 3600"), ":1\r\n");
+        cluster.sync_until_converged();
+        assert!(
+            (0..2).all(|node| cluster.get(node, "key").is_none()),
+            "{lines:?}"
+        );
+    }
+}
+
+/// Node 0 stops before it learns of the `SET`. If it has all writes, its counters stay as they are.
+#[test]
+fn increments_after_a_concurrent_write_outlast_their_node() {
+    let mut cluster = TestCluster::new(&[1, 1, 1]);
+    for (node, line) in [
+        (0, "incr n"),
+        (0, "incrby n 2"),
+        (2, "set n 100"),
+        (0, "incrby n 4"),
+        (0, "incrby n 8"),
+    ] {
+        cluster.now_ms += 10;
+        cluster.run(node, line);
+    }
+    cluster.run_anti_entropy(0, 1);
+    for (received_ms, is_split) in [(cluster.now_ms + 1, false), (NOW_MS + 25, true)] {
+        let received_until = Stamp::from_unix_ms(received_ms);
+        cluster.nodes[0].replicas[0].split_counters(received_until, cluster.now_ms);
+        assert_eq!(cluster.run_anti_entropy(0, 1), is_split);
+        assert_eq!(cluster.get(1, "n"), Some("15".into()));
+    }
+    cluster.nodes[0] = Node::new(1);
+    cluster.sync_until_converged();
+    assert!((0..3).all(|node| cluster.get(node, "n") == Some("112".into())));
+}
+
+#[test]
+fn evicting_an_expiring_key_spares_a_write_that_the_node_has_not_seen() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    for key in ["kept", "evicted"] {
+        cluster.run(0, &format!("set {key} old ex 1000"));
+    }
+    cluster.sync_until_converged();
+    cluster.now_ms += 10;
+    cluster.run(0, "set kept new");
+    cluster.now_ms += 10;
+    cluster.nodes[1].replicas[0].evict(u64::MAX, true, cluster.now_ms, EventSet::NONE);
+    cluster.sync_until_converged();
+    for node in 0..2 {
+        assert_eq!(cluster.get(node, "kept"), Some("new".into()));
+        assert_eq!(cluster.get(node, "evicted"), None);
     }
 }
 

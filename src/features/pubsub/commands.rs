@@ -22,7 +22,7 @@ use super::subscriptions::SubscriptionKind;
 impl PubSub {
     /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
     pub fn handle_publish_command(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if client.has_ordered_request_in_flight()
             || client.direct_reads.is_any_in_flight()
             || !self.has_publish_capacity()

@@ -33,6 +33,7 @@ const NOTIFIED_EVENTS_WITH_MISSES: EventSet = NOTIFIED_EVENTS.with(Event::Missed
 
 /// Pairs of a command name and its Redis event name, for the commands where the two differ.
 const EVENT_NAME_OVERRIDES: &[(&str, &str)] = &[
+    ("__hevict", "hdel"),
     ("bitfield", "setbit"),
     ("bitop", "set"),
     ("blpop", "lpop"),

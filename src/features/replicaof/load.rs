@@ -84,6 +84,7 @@ fn load_items<'r>(
         replication_id: rand::random::<u64>().to_string(),
         offset: 0,
         db: 0,
+        is_in_transaction: false,
     };
     let mut batch = Batch::default();
     for words in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {

@@ -7,7 +7,7 @@
 //! ```text
 //! session.rs   one connection to the source: handshake and PSYNC
 //! load.rs      the full sync, which replaces all keys
-//! stream.rs    the writes, in batches that never split a transaction
+//! stream.rs    the writes, in batches that split a transaction only if it exceeds a log entry
 //! reader.rs    splits the stream into commands
 //! batch.rs     commands that form one Raft log entry
 //! translate.rs converts the source's commands to the log's encoding
@@ -24,6 +24,7 @@
 //!   dropped writes together with the offset. Only a full sync resets the count.
 //! - That count is unknown if the full sync ran before the cluster was upgraded to cluster version 2. While it is
 //!   unknown, no offset is acknowledged, and the first connection after the upgrade asks for a full sync.
+//! - From cluster version 5 on, no client reads while the offset lies inside a transaction.
 //! - A batch from a deposed leader changes nothing.
 //! - No key is deleted until the source has begun to send a snapshot whose RDB version this build can read.
 //!

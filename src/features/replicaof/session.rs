@@ -150,6 +150,7 @@ fn send_psync(
                     .parse()
                     .map_err(|_| format!("invalid offset in the PSYNC reply: {text}"))?,
                 db: 0,
+                is_in_transaction: false,
             })),
             ["+CONTINUE"] if can_resume => Ok(Resync::Partial(position.clone())),
             // The source has a new replication id that continues at the same offset.

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use crate::base::clock;
 use crate::base::limits::{
-    DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
+    DATABASES, RDB_PART_BYTES, SOURCE_BATCH_BYTES_MAX, SOURCE_BATCH_COMMANDS_MAX_VERSION_1,
 };
 use crate::catalog::{DroppedWrites, Feature, Source, SourcePosition};
 use crate::command::is_db_independent;
 use crate::net::resp::{encode_command, parse_int};
 use crate::net::resp_client::RespClient;
+use crate::rt;
 
 use super::batch::Batch;
 use super::reader::{CommandReader, SkipReason};
@@ -44,20 +45,12 @@ pub struct StreamApplier<'c, C> {
     /// The writes that were dropped up to `committed_position`. `None` if unknown.
     dropped_writes: Option<DroppedWrites>,
     batch: Batch,
+    batch_bytes_max: usize,
     last_commit_at: Instant,
     in_transaction: bool,
-    /// How the batch relates to the source's open transaction.
-    transaction_part: TransactionPart,
     /// The source has sent `REPLCONF GETACK`.
     ack_requested: bool,
     warned_drop_reasons: HashSet<String>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TransactionPart {
-    None,
-    First,
-    Later,
 }
 
 /// Wraps an I/O error as transient, because a reconnect is likely to help.
@@ -79,12 +72,15 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             cluster,
             source,
             next_position: committed_position.clone(),
+            in_transaction: committed_position.is_in_transaction,
             committed_position,
             dropped_writes,
             batch: Batch::default(),
+            batch_bytes_max: rt::lowered_limit(
+                "QUORATE_SOURCE_BATCH_BYTES",
+                SOURCE_BATCH_BYTES_MAX,
+            ),
             last_commit_at: Instant::now(),
-            in_transaction: false,
-            transaction_part: TransactionPart::None,
             ack_requested: false,
             warned_drop_reasons: HashSet::new(),
         }
@@ -186,9 +182,7 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
             b"ping" => {}
             b"replconf" => self.ack_requested = true,
             b"multi" => self.in_transaction = true,
-            b"exec" => {
-                (self.in_transaction, self.transaction_part) = (false, TransactionPart::None)
-            }
+            b"exec" => self.in_transaction = false,
             b"select" => {
                 let db = words.get(1).and_then(|db| parse_int(db));
                 self.next_position.db = clamp_db_index(db.ok_or("invalid SELECT in the stream")?);
@@ -221,29 +215,14 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
                 return Ok(());
             }
         };
-        // A transaction that exceeds one batch is applied in several: completely, but not atomically.
-        let is_full = self.batch.bytes + command.len() > TRANSACTION_BYTES_MAX
+        let is_full = self.batch.bytes + command.len() > self.batch_bytes_max
             || (self.batch.command_count() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
                 && !Feature::SourceFidelity.is_in(self.cluster.version()));
         if is_full && !self.batch.is_empty() {
             self.commit()?;
-            if self.transaction_part == TransactionPart::First {
-                self.count_divided_transaction();
-            }
-        }
-        if self.in_transaction && self.transaction_part == TransactionPart::None {
-            self.transaction_part = TransactionPart::First;
         }
         self.batch.push(command);
         Ok(())
-    }
-
-    #[cold]
-    fn count_divided_transaction(&mut self) {
-        self.transaction_part = TransactionPart::Later;
-        tracing::warn!("a transaction of the source is too large to be applied atomically");
-        self.cluster
-            .update_link_status(&mut |status| status.divided_transactions += 1);
     }
 
     /// Skips and counts an unsupported write, such as a module's command, so that replication can continue.
@@ -266,6 +245,8 @@ impl<'c, C: Cluster> StreamApplier<'c, C> {
         if is_empty && self.last_commit_at.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
+        self.next_position.is_in_transaction =
+            self.in_transaction && Feature::GuardedSourceTransactions.is_in(self.cluster.version());
         let (from, to) = (&self.committed_position, &self.next_position);
         self.dropped_writes = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
         self.last_commit_at = Instant::now();

@@ -20,6 +20,7 @@ mod server_tests;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -48,7 +49,8 @@ pub trait Discover: Send {
     /// on this node.
     ///
     /// # Errors
-    /// Returns a message to log if the poll fails. The addresses of the last successful poll stay in use.
+    /// Returns a message to log if the poll fails. The addresses of the last successful poll stay in use. A panic
+    /// counts as a failed poll.
     fn look(&mut self) -> Result<Vec<String>, String>;
 }
 
@@ -173,8 +175,8 @@ fn poll_sources(
     let mut known: Vec<BTreeSet<NodeAddress>> = vec![BTreeSet::new(); sources.len()];
     while shared.strong_count() > 0 {
         for (index, (name, source)) in sources.iter_mut().enumerate() {
-            let result = source
-                .look()
+            let result = catch_unwind(AssertUnwindSafe(|| source.look()))
+                .unwrap_or_else(|_| Err("the source panicked".into()))
                 .and_then(|words| parse_addresses(&words, local));
             if let Ok(addresses) = &result {
                 known[index].clone_from(addresses);

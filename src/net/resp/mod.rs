@@ -29,7 +29,7 @@ pub use failure::{
     Failure, decode_unavailable, encode_unavailable, into_result, is_tagged, remove_tags,
 };
 pub use hex_float::HexFloat;
-pub use number::{format_double, parse_double, parse_int};
+pub use number::{GARBLED_NAN, format_double, parse_double, parse_int, parse_reply_double};
 pub use parse::{Token, is_null_reply, parse, parse_first_line, reply_len};
 pub use reply::{Error, Reply};
 pub use size::{CommandCost, request_bytes, request_bytes_bound};

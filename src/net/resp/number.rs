@@ -48,8 +48,19 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     (!value.is_nan() && !is_out_of_range).then_some(value)
 }
 
+/// How releases before 0.4.0 formatted a NaN. Old log entries must replay with it.
+pub const GARBLED_NAN: &str = "N.aN";
+
+/// Parses the double of a reply, which a script can make NaN.
+pub fn parse_reply_double(text: &[u8]) -> Option<f64> {
+    parse_double(text).or((text == b"nan").then_some(f64::NAN))
+}
+
 /// Formats a double as Redis 7.2 does, in the shortest form that round-trips: `3`, `1.5`, `1e+30`, `1e-9`, `inf`.
 pub fn format_double(value: f64) -> String {
+    if value.is_nan() {
+        return "nan".to_string();
+    }
     if value.is_infinite() {
         return if value > 0.0 { "inf" } else { "-inf" }.to_string();
     }

@@ -1,10 +1,9 @@
 //! The RESP reply parser: a tokenizer, and functions that find a reply's length or parse it into an owned `Reply`.
 
-use super::number::{parse_double, parse_int};
-use super::owned::Reply;
+use crate::base::limits::REPLY_DEPTH_MAX;
 
-/// Maximum nesting depth of an owned reply. This server's own replies are nested three deep.
-const DEPTH_MAX: usize = 32;
+use super::number::{parse_int, parse_reply_double};
+use super::owned::Reply;
 
 /// A scalar, or the header of an aggregate whose elements follow. Numbers are left as text.
 #[derive(Debug, Clone, Copy)]
@@ -47,8 +46,27 @@ impl<'b> Token<'b> {
     }
 
     /// Takes the first token off `rest`. `None` if it is incomplete, or its length is not a number.
-    #[inline]
+    #[inline(always)]
     pub fn take(rest: &mut &'b [u8]) -> Option<Token<'b>> {
+        // Short strings are most of the tokens of a large reply.
+        let (length, after) = match *rest {
+            [b'$', ones @ b'0'..=b'9', b'\r', _, after @ ..] => (ones - b'0', after),
+            [
+                b'$',
+                tens @ b'1'..=b'9',
+                ones @ b'0'..=b'9',
+                b'\r',
+                _,
+                after @ ..,
+            ] => (10 * (tens - b'0') + (ones - b'0'), after),
+            _ => return Token::take_any(rest),
+        };
+        let (content, after) = after.split_at_checked(length.into())?;
+        *rest = after.get(2..)?;
+        Some(Token::Bulk(content))
+    }
+
+    fn take_any(rest: &mut &'b [u8]) -> Option<Token<'b>> {
         let (kind, text, used) = parse_first_line(rest)?;
         *rest = rest.get(used..)?;
         // Returns `Some(None)` for a negative length, which RESP2 uses for null.
@@ -99,7 +117,7 @@ pub fn reply_len(bytes: &[u8]) -> Option<usize> {
 
 /// The first reply or push message in `bytes`. `None` if it is incomplete, malformed or nested too deeply.
 pub fn parse(mut bytes: &[u8]) -> Option<Reply> {
-    take_reply(&mut bytes, DEPTH_MAX)
+    take_reply(&mut bytes, REPLY_DEPTH_MAX)
 }
 
 fn take_reply(rest: &mut &[u8], depth: usize) -> Option<Reply> {
@@ -111,7 +129,7 @@ fn take_reply(rest: &mut &[u8], depth: usize) -> Option<Reply> {
         Token::Status(text) => Reply::Status(lossy(text)),
         Token::Error(text) => Reply::Error(lossy(text)),
         Token::Int(text) => Reply::Int(parse_int(text)?),
-        Token::Double(text) => Reply::Double(parse_double(text)?),
+        Token::Double(text) => Reply::Double(parse_reply_double(text)?),
         Token::Bool(value) => Reply::Bool(value),
         Token::Null | Token::NullBulk | Token::NullArray => Reply::Nil,
         // A RESP3 big number, which a script can return, becomes a string, as in RESP2.

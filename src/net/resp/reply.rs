@@ -52,6 +52,8 @@ impl Error {
     pub const WRONG_TYPE: Error = Error(Cow::Borrowed(
         "WRONGTYPE Operation against a key holding the wrong kind of value",
     ));
+    /// What JSON commands return instead of [`Error::WRONG_TYPE`]. As in Redis, it has no code.
+    pub const NOT_A_DOCUMENT: Error = Error(Cow::Borrowed("Existing key has wrong Redis type"));
     pub const NOT_INTEGER: Error =
         Error(Cow::Borrowed("ERR value is not an integer or out of range"));
     pub const NOT_FLOAT: Error = Error(Cow::Borrowed("ERR value is not a valid float"));

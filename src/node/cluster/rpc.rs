@@ -45,7 +45,7 @@ use crate::base::clock;
 use crate::base::limits::SCRIPT_KILL_TIMEOUT_MS;
 use crate::base::payload::Payload;
 use crate::catalog::Feature;
-use crate::command::lua;
+use crate::command::{long_scan, lua};
 use crate::features::eventual::PeerSync;
 use crate::features::pubsub::Relay;
 use crate::node::order::call_id::CallId;
@@ -88,6 +88,7 @@ const FLAG_ALL_VOTERS: u8 = 2;
 /// Responses to `IsBusyWithScript`.
 const RUNS_SCRIPT: u8 = 1;
 const LEADS_WITHOUT_QUORUM: u8 = 2;
+const RUNS_SCAN: u8 = 3;
 
 /// Sends and serves the RPCs between nodes. Lives on the Raft core, the thread that runs Raft.
 pub struct Rpc {
@@ -164,19 +165,26 @@ impl Rpc {
                 rpc.sequencer
                     .on_leader_quorum(state != LEADS_WITHOUT_QUORUM);
                 rpc.scripts.borrow().set_leader_busy(state == RUNS_SCRIPT);
-                if state == RUNS_SCRIPT {
+                if matches!(state, RUNS_SCRIPT | RUNS_SCAN) {
                     rpc.sequencer.on_leader_busy();
                 }
             }
         });
     }
 
+    /// Whether a response to `IsBusyWithScript` reports a long script or scan.
+    pub fn reports_long_command(response: &[u8]) -> bool {
+        matches!(response, [OK, RUNS_SCRIPT | RUNS_SCAN])
+    }
+
     /// Tells a follower what delays its requests.
     pub fn handle_busy_query(&self) -> Bytes {
         let status = self.group.status();
+        let reports_scans = Feature::Liveness.is_in(self.transport.cluster_version());
         let state = match lua::is_long_script_running() {
             true => RUNS_SCRIPT,
             false if status.is_leader && !status.has_quorum => LEADS_WITHOUT_QUORUM,
+            false if reports_scans && long_scan::is_long_scan_running() => RUNS_SCAN,
             false => 0,
         };
         vec![OK, state].into()

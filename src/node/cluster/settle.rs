@@ -98,6 +98,20 @@ impl Rpc {
         members: impl FnOnce() -> Vec<(u64, NodeAddress)>,
         is_wanted: impl Fn() -> bool,
     ) -> Outcome<RemoteReplies> {
+        self.settle_in_slow_group(call, response, members, is_wanted, || 0)
+            .await
+    }
+
+    /// Like [`Rpc::settle`]. While the leader works on the call, the timeouts count from `working_ms`, the monotonic
+    /// time at which its group was last known to commit.
+    pub async fn settle_in_slow_group(
+        &self,
+        call: SentCall,
+        response: impl Future<Output = Outcome<RemoteReplies>>,
+        members: impl FnOnce() -> Vec<(u64, NodeAddress)>,
+        is_wanted: impl Fn() -> bool,
+        working_ms: impl Fn() -> u64,
+    ) -> Outcome<RemoteReplies> {
         let mut response = pin!(response);
         let early = net::with_timeout(Duration::from_millis(SETTLE_AFTER_MS), &mut response).await;
         let has_failed = match early {
@@ -125,7 +139,8 @@ impl Rpc {
             .iter()
             .map(|member| Box::pin(self.poll_member(&call, member, &signs, &omissions_left)));
         let setting = || self.sequencer.no_quorum_timeout();
-        let timeout = pin!(wait_for_timeout(call.since_ms, &signs, setting, is_wanted));
+        let since_ms = || call.since_ms.max(working_ms().min(signs.work_ms.get()));
+        let timeout = pin!(wait_for_timeout(since_ms, &signs, setting, is_wanted));
         match select(late, select(select_all(polls), timeout)).await {
             Either::Left((outcome, _)) | Either::Right((Either::Left(((outcome, ..), _)), _)) => {
                 outcome
@@ -225,21 +240,21 @@ impl Rpc {
 
 /// Resolves when the clients of a call should get an error, or no longer wait for it.
 async fn wait_for_timeout(
-    since_ms: u64,
+    since_ms: impl Fn() -> u64,
     signs: &SignsOfProgress,
     setting: impl Fn() -> NoQuorumTimeout,
     is_wanted: impl Fn() -> bool,
 ) {
     let mut checked_ms = clock::monotonic_ms();
     // The commands may have waited through an outage before they were sent.
-    let mut outage_ms = checked_ms.saturating_sub(since_ms);
+    let mut outage_ms = checked_ms.saturating_sub(since_ms());
     while is_wanted() {
         let (now_ms, timeout) = (clock::monotonic_ms(), setting());
         if now_ms > signs.quorum_ms.get() + NO_QUORUM_MS_MIN {
             outage_ms += now_ms - checked_ms;
         }
         checked_ms = now_ms;
-        let since_ms = since_ms + timeout.extension_ms(outage_ms);
+        let since_ms = since_ms() + timeout.extension_ms(outage_ms);
         let is_due = |timeout_ms, sign_ms: &Cell<u64>| {
             now_ms > since_ms + timeout_ms && now_ms > sign_ms.get() + NO_QUORUM_MS_MIN
         };

@@ -7,8 +7,10 @@
 use crate::base::clock;
 use crate::base::config::{Config, FollowerMode};
 use crate::catalog::{Catalog, ClusterPause, version};
+use crate::client::ScriptHold;
 use crate::rt::memory;
 
+use super::deployment::Deployment;
 use super::former_users::FormerUsers;
 use super::oom::OomGuard;
 
@@ -32,10 +34,13 @@ pub struct AdmissionState {
     /// This node has peers, and its lease on the ACL users has ended.
     pub lacks_user_lease: bool,
     pub former_users: FormerUsers,
+    /// With its expiry, on the monotonic clock.
+    pub script_hold: Option<(ScriptHold, u64)>,
     /// The first split is about to begin, so a connection has one request in flight. On the monotonic clock.
     pub unpipelined_until_ms: Option<u64>,
     /// The cluster version (the feature level that all members support) is too old for some commands.
     is_cluster_version_outdated: bool,
+    pub deployment: Deployment,
     /// Set while the cluster replicates from an external Redis server (`REPLICAOF`), and so rejects writes.
     has_source: bool,
     is_restoring: bool,
@@ -65,10 +70,12 @@ impl AdmissionState {
             has_long_script: false,
             lacks_user_lease: false,
             former_users: FormerUsers::default(),
+            script_hold: None,
             unpipelined_until_ms: None,
             // Requests can arrive before this core has the catalog (the replicated state other than keys), which holds
             // the cluster version.
             is_cluster_version_outdated: true,
+            deployment: Deployment::default(),
             has_source: false,
             is_restoring: false,
             last_http_warning_ms: 0,
@@ -87,6 +94,7 @@ impl AdmissionState {
     pub fn on_catalog_change(&mut self, catalog: &Catalog) {
         self.is_cluster_version_outdated =
             catalog.version() < version::supported().max(version::NEWEST);
+        self.deployment.on_catalog_change(catalog);
         self.has_source = catalog.has_active_source();
         self.is_restoring = catalog.is_restoring();
         self.cluster_pause = Some(catalog.pause());
@@ -98,6 +106,8 @@ impl AdmissionState {
         let now_ms = clock::monotonic_ms();
         self.is_retry_due = true;
         self.former_users.expire(now_ms);
+        self.script_hold
+            .take_if(|(_, until_ms)| *until_ms <= now_ms);
         self.unpipelined_until_ms
             .take_if(|until_ms| catalog.is_partitioned() || *until_ms <= now_ms);
     }
@@ -118,7 +128,9 @@ impl AdmissionState {
             && !self.has_long_script
             && !self.lacks_user_lease
             && self.former_users.is_empty()
+            && self.script_hold.is_none()
             && !self.is_cluster_version_outdated
+            && !self.deployment.is_incomplete()
             && !self.oom.leader_reports_full()
     }
 

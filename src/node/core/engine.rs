@@ -12,7 +12,7 @@ use crossbeam::channel::Sender;
 
 use crate::base::clock;
 use crate::base::config::{ActiveDefrag, Config, Consistency, Durability};
-use crate::base::error::{ErrorCode, REMOVED_MESSAGE};
+use crate::base::error::{ErrorCode, REMOVED_MESSAGE, Unavailable};
 use crate::base::history::History;
 use crate::base::layout::Layout;
 use crate::base::merge::RoutedIndexes;
@@ -25,6 +25,7 @@ use crate::command::custom;
 use crate::command::session::NodeIdentity;
 use crate::data::acl::Users;
 use crate::data::keyspace::VictimSearch;
+use crate::features::changes::FeedService;
 use crate::features::eventual::{EventualRunner, EventualState};
 use crate::net::resp::Failure;
 use crate::net::tls::Credentials;
@@ -52,6 +53,7 @@ use super::message::Message;
 use super::outbox::Outboxes;
 use super::overdue::OverdueRequests;
 use super::pop_tracker::Verdict;
+use super::revocation_lock::RevocationLock;
 use super::scatter_gather::ScatterGather;
 use super::sentinel_clients::SentinelClients;
 use super::settle_pops::PopSettler;
@@ -150,17 +152,29 @@ pub struct DeferredWork {
     pub are_waiters_backing_off: bool,
     /// Connections whose ACL user has changed. If one is blocked on a key, its permissions must be checked again.
     pub clients_with_changed_user: Vec<u64>,
-    pub user_changes: Vec<PendingUserChange>,
+    pub gated_writes: Vec<GatedWrite>,
+    pub revocation_lock: RevocationLock,
     pub checkpoint: CheckpointWork,
 }
 
-/// A connection's change of the ACL users, or of cluster-wide settings, whose write is in flight.
+/// A connection's write in flight that has a second step, which its reply waits for.
 #[derive(Clone, Copy)]
-pub struct PendingUserChange {
+pub struct GatedWrite {
     pub id: u64,
-    /// An empty reply, which holds back that of the write, in the next slot, until the change is settled.
+    /// An empty reply, which holds back that of the write, in the next slot, until the second step is done.
     pub gate: u32,
-    pub is_of_users: bool,
+    pub then: AfterWrite,
+}
+
+/// What follows a write if it succeeds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AfterWrite {
+    /// A change of the ACL users is settled.
+    SettleUsers,
+    /// All nodes apply a change of cluster-wide settings.
+    CatchUpNodes,
+    /// `FLUSHALL` empties the eventual databases.
+    FlushEventual,
 }
 
 #[derive(Default)]
@@ -512,6 +526,15 @@ impl Engine {
         self.catalog.version()
     }
 
+    /// Bit n is set if database n is eventually consistent. Until there is a catalog, the configuration says so.
+    pub fn eventual_db_mask(&self) -> u16 {
+        if self.catalog.is_initialized() {
+            return self.catalog.eventually_consistent_db_mask();
+        }
+        let listed = (0..u16::BITS as u8).filter(|db| self.config.lists_eventual(*db));
+        listed.fold(0, |mask, db| mask | 1 << db)
+    }
+
     /// The ACL users, as this core knows them.
     pub fn users(&self) -> &Arc<Users> {
         &self.users
@@ -624,12 +647,29 @@ impl Engine {
         }
         self.outbox.pubsub.set_has_peers(self.has_other_nodes());
         // Notifications, scripts' messages and the change feed come from this node's data.
-        let is_quarantined = self.is_quarantined();
-        if is_quarantined {
+        let service = match self.status.degraded {
+            degraded if degraded.is_quarantined => FeedService::Withheld,
+            degraded if degraded.is_removed => FeedService::Ended,
+            _ => FeedService::Open,
+        };
+        if service != FeedService::Open {
             self.outbox.pubsub.disconnect_all_subscribers();
         }
         if let Some(change_buffer) = &mut self.outbox.change_buffer {
-            change_buffer.set_withheld(is_quarantined);
+            change_buffer.set_service(service);
+        }
+        if let Some(raft) = self.raft.as_ref().filter(|_| service == FeedService::Ended) {
+            raft.state_machine.replicas.force_full_resync();
+        }
+    }
+
+    /// Why a subscriber or a blocked client would wait on this node in vain, if it would.
+    #[inline]
+    pub(in crate::node) fn waiting_refusal(&self) -> Option<Failure> {
+        match self.status.degraded {
+            degraded if degraded.is_quarantined => Some(Unavailable::Diverged.into()),
+            degraded if degraded.is_removed => Some(self.refusal_error(Unavailable::NoLeader)),
+            _ => None,
         }
     }
 

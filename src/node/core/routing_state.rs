@@ -187,8 +187,15 @@ impl RoutingState {
     }
 
     /// Returns the body of a script that `EVAL` cached on this node, to send along with a forwarded command. Returns
-    /// `None` if the script was already sent to the group that serves `slot`.
-    pub fn script_to_send(&mut self, catalog: &Catalog, sha: Sha, slot: u16) -> Option<Vec<u8>> {
+    /// `None` if the script was already sent to the group that serves `slot`, unless the command `needs_certainty`: it may
+    /// still be in flight, or have been evicted.
+    pub fn script_to_send(
+        &mut self,
+        catalog: &Catalog,
+        sha: Sha,
+        slot: u16,
+        needs_certainty: bool,
+    ) -> Option<Vec<u8>> {
         let body = match catalog.script(sha.as_bytes()) {
             Some(script) => (!script.is_from_script_load).then_some(script.body)?,
             None => {
@@ -200,8 +207,6 @@ impl RoutingState {
             }
         };
         let group = self.routes.lookup(slot).map_or(0, |(group, _)| group);
-        self.sent_scripts
-            .insert((group, sha))
-            .then(|| body.to_vec())
+        (self.sent_scripts.insert((group, sha)) || needs_certainty).then(|| body.to_vec())
     }
 }

@@ -13,7 +13,7 @@ use crate::base::config::Name;
 use crate::base::metrics::{
     CommandLogEntry, CommandLogKind, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo,
 };
-use crate::client::{BusyClients, ClientFilter, SourceLinkStatus};
+use crate::client::{BusyClients, ClientFilter, LockToken, ScriptHold, SourceLinkStatus};
 use crate::command::session::Redirect;
 use crate::features::eventual::{self, ReplicaStats};
 use crate::features::pubsub::{ChannelCounts, CountsQuery, PeerResponder, SubscriptionStats};
@@ -66,6 +66,12 @@ pub enum CoreRequest {
     Drain,
     /// Until the first split, give each connection one request in flight. Respond once those from before have run.
     StopPipelining,
+    /// Raft core: respond with a count of 1 once the revocation lock is granted, or with 0 after a while.
+    LockRevocations(LockToken),
+    /// Hold back some users' scripts. Respond once their requests in flight have run.
+    HoldScripts(ScriptHold),
+    /// End the lock and the hold.
+    UnlockRevocations(LockToken),
     /// Deliver another node's invalidations to their `REDIRECT` targets.
     Invalidate(Arc<[PeerInvalidation]>),
     /// Start or end a client pause of this node.
@@ -160,6 +166,8 @@ pub enum ClusterRequest {
         pauses_all: bool,
     },
     Unpause,
+    /// Ask the leader of group 0 for the revocation lock. The response is `Unchanged` if none answers.
+    LockRevocations(LockToken),
 }
 
 /// A request that has no response yet (`request/core_waits.rs`).
@@ -180,8 +188,10 @@ pub enum Awaited {
     KilledClients { count: usize, busy: BusyClients },
     /// `Drain`
     Writes(BusyClients),
-    /// `StopPipelining`
-    Pipelines(BusyClients),
+    /// `StopPipelining`, `HoldScripts`
+    Requests(BusyClients),
+    /// `LockRevocations`
+    RevocationLock(LockToken),
 }
 
 /// A core's response to a [`CoreRequest`].
@@ -404,6 +414,8 @@ pub enum Continuation {
     SubscriberCounts,
     /// A step for which a subscribe command waits.
     Subscribe,
+    /// A step for which a revocation waits.
+    RevocationStep(LockToken),
     /// `MONITOR`
     Monitor,
     /// `CLIENT TRACKING` with `REDIRECT`: dispatch the command again once the target connection is found.

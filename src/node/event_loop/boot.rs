@@ -146,10 +146,11 @@ where
         let (frontend, sender) = (frontend.clone(), sender.clone());
         threads.push(thread.run(move |runtime| {
             let run = std::panic::AssertUnwindSafe(|| start.run(runtime, mesh, &*frontend));
-            let result = std::panic::catch_unwind(run).unwrap_or_else(|_| {
-                Err(Fatal::Setup(format!(
-                    "core {core} panicked: stopping the node"
-                )))
+            let result = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
+                Err(match panic.downcast::<Fatal>() {
+                    Ok(fatal) => *fatal,
+                    Err(_) => Fatal::Setup(format!("core {core} panicked: stopping the node")),
+                })
             });
             // Sending fails only if the node has been dropped.
             let _ = sender.send(Event::CoreEnded(core, result));

@@ -21,8 +21,10 @@ use crate::node::core::message::{Message, ScopeMessage};
 use crate::node::groups::user_leases::{UsersPosition, lease_clock_ms};
 use crate::node::order::submission::internal_caller;
 use crate::node::request::core_waits::poll_waits;
+use crate::node::request::gated_write::follow_gated_writes;
+use crate::node::request::revocation::release_finished_locks;
 use crate::node::request::scope;
-use crate::node::request::user_lease::{remember_former_users, settle_user_changes};
+use crate::node::request::user_lease::remember_former_users;
 use crate::node::request::witness::subscribers_refused_by_cluster;
 use crate::shard::{UnblockReason, WaiterId};
 
@@ -63,6 +65,12 @@ impl Engine {
         if let Some(raft) = &self.raft {
             raft.on_catalog_change(&catalog);
             raft.memory_limits.script_cache.on_catalog_change();
+            // A node that restarts without a quorum applies no log, and must still know its eventual databases.
+            if catalog.eventually_consistent_db_mask()
+                != self.catalog.eventually_consistent_db_mask()
+            {
+                raft.state_machine.require_checkpoint(index);
+            }
         }
         if let Some(groups) = self.groups() {
             groups
@@ -143,6 +151,9 @@ impl Engine {
         let change = raft.and_then(|raft| match raft.next_catalog_change(&self.catalog) {
             Some(mut change) => {
                 raft.report_script_memory(&self.catalog, &mut change);
+                if change.version().is_some() {
+                    raft.report_registrations(&self.catalog, &mut change);
+                }
                 Some((change, true))
             }
             // A node publishes its memory state again if it is lost, so unsynced writes need not wait for an fsync.
@@ -213,8 +224,11 @@ impl Engine {
         if unlikely(!self.scatter_gather.waits.is_empty()) {
             poll_waits(self, clients);
         }
-        if unlikely(!self.deferred.user_changes.is_empty()) {
-            settle_user_changes(self, clients);
+        if unlikely(!self.deferred.gated_writes.is_empty()) {
+            follow_gated_writes(self, clients);
+        }
+        if unlikely(!self.deferred.revocation_lock.requests.is_empty()) {
+            release_finished_locks(self, clients);
         }
     }
 

@@ -119,7 +119,8 @@ impl<F: Frontend> CoreTask<F> {
                 // Until all cores are drained, their clients may need this core's shard or log.
                 let all_drained = core.cores_with_connections.load(Ordering::SeqCst) == 0;
                 let is_idle = all_drained && now_ms < until_ms && core.engine.finish_relaying();
-                if drained && (is_idle || has_fatal_error || now_ms >= until_ms) {
+                let is_synced = || core.engine.eventual.finish_sync();
+                if drained && (has_fatal_error || (is_idle || now_ms >= until_ms) && is_synced()) {
                     return Ok(());
                 }
             } else if unlikely(core.handoff.is_in_progress()) {

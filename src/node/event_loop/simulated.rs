@@ -257,6 +257,14 @@ impl SimulatedNode {
         group.prepare_shutdown().await;
     }
 
+    /// Sends the eventual databases to the other nodes, as a node does last when it stops.
+    pub async fn finish_eventual_sync(&self) {
+        let is_done = |engine: &&Rc<RefCell<Engine>>| engine.borrow().eventual.finish_sync();
+        while self.engines.iter().filter(is_done).count() < self.engines.len() {
+            rt::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    }
+
     /// Changes the Raft membership. `change` holds the arguments of the `RAFT` command, such as `PROMOTE 3`.
     ///
     /// # Errors

@@ -96,7 +96,8 @@ impl Engine {
         self.outbox
             .psync
             .tick(&self.config, self.now_ms, &mut self.outbox.mailbox);
-        self.eventual.tick(&mut self.outbox.mailbox);
+        self.eventual
+            .tick(self.status.degraded.is_removed, &mut self.outbox.mailbox);
         self.deferred.expiry.schedule_scan();
         self.report_reads_to_leader();
         self.tick_pops();

@@ -35,6 +35,7 @@ use crate::shard::{Caller, CallerPath, ForwardedCommand};
 
 use super::forwarder::{ForwardedCommandReply, Forwarder, GroupCall, PAUSED_QUEUE};
 use super::gossip::Gossip;
+use super::leader_calls::LeaderCalls;
 use super::local_node::LocalNode;
 use super::parts::PendingParts;
 
@@ -55,18 +56,27 @@ enum Remark {
 pub struct Forwarding {
     pub(super) node: Rc<LocalNode>,
     gossip: Rc<Gossip>,
-    forwarder: RefCell<Forwarder>,
+    pub(super) leader_calls: Rc<LeaderCalls>,
+    pub(super) forwarder: RefCell<Forwarder>,
+    /// The time of the last [`Forwarding::ask_slow_groups`].
+    pub(super) last_tick_ms: Cell<u64>,
     pub(super) pending_parts: PendingParts,
     /// Each with the time by which those requests have timed out, on the monotonic clock.
     abandoned: RefCell<BTreeMap<ConnectionId, (AbandonedRequests, u64)>>,
 }
 
 impl Forwarding {
-    pub fn new(node: &Rc<LocalNode>, gossip: &Rc<Gossip>) -> Rc<Forwarding> {
+    pub fn new(
+        node: &Rc<LocalNode>,
+        gossip: &Rc<Gossip>,
+        leader_calls: &Rc<LeaderCalls>,
+    ) -> Rc<Forwarding> {
         Rc::new(Forwarding {
             node: node.clone(),
             gossip: gossip.clone(),
+            leader_calls: leader_calls.clone(),
             forwarder: RefCell::default(),
+            last_tick_ms: Cell::new(clock::monotonic_ms()),
             pending_parts: PendingParts::default(),
             abandoned: RefCell::default(),
         })
@@ -186,10 +196,12 @@ impl Forwarding {
         if !self.abandoned.borrow().is_empty() {
             self.refuse_abandoned();
         }
+        let now_ms = clock::monotonic_ms();
+        self.restart_timeouts_after_stall(now_ms);
         let (calls, leaderless) = self.forwarder.borrow_mut().take_calls(
             &self.node.map(),
             |id| self.node.leader_of(id),
-            clock::monotonic_ms(),
+            now_ms,
         );
         for call in calls {
             self.spawn_call(call);
@@ -345,11 +357,12 @@ impl Forwarding {
             };
             let is_wanted =
                 || self.forwarder.borrow().is_in_flight(call.id) && !self.node.has_stopped();
+            let working_ms = || self.working_ms([call.group]);
             let members = || self.node.members_of(call.group);
             let outcome = self
                 .node
                 .rpc()
-                .settle(sent, direct, members, is_wanted)
+                .settle_in_slow_group(sent, direct, members, is_wanted, working_ms)
                 .await;
             if !is_unsupported.get() {
                 if !has_responded.get() {

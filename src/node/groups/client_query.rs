@@ -8,6 +8,8 @@
 //! | 4 | catch up with the log | |
 //! | 5 | wait for the writes in flight | |
 //! | 6 | stop pipelining for the first split | |
+//! | 7, 8 | lock, unlock revocations | a token (u64) |
+//! | 9 | hold scripts | a token (u64), and the users' names, each after its length (u32) |
 //!
 //! An answer has a count (u64), whether a client was found, if so its `CLIENT ID`, its core and its id there (u64
 //! each), and then lines of `CLIENT LIST`.
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use bytes::BufMut;
 
 use crate::base::payload::Payload;
-use crate::client::ClientFilter;
+use crate::client::{ClientFilter, LockToken, ScriptHold};
 use crate::command::session::Redirect;
 use crate::features::tracking::PeerInvalidation;
 use crate::net::resp::OwnedArgs;
@@ -31,6 +33,9 @@ pub enum NodeQuery {
     CatchUp,
     Drain,
     StopPipelining,
+    LockRevocations(LockToken),
+    HoldScripts(ScriptHold),
+    UnlockRevocations(LockToken),
 }
 
 /// What the Raft core asks all cores of its node.
@@ -48,6 +53,9 @@ pub enum CoreQuery {
     /// Wait for the writes in flight.
     Drain,
     StopPipelining,
+    LockRevocations(LockToken),
+    HoldScripts(ScriptHold),
+    UnlockRevocations(LockToken),
     Invalidate(Arc<[PeerInvalidation]>),
 }
 
@@ -67,10 +75,7 @@ impl NodeQuery {
         match self {
             NodeQuery::List(words) | NodeQuery::Kill(words) => {
                 out.put_u8(matches!(self, NodeQuery::Kill(_)).into());
-                for word in words {
-                    out.put_u32_le(word.len() as u32);
-                    out.put_slice(word);
-                }
+                encode_words(words, out);
             }
             NodeQuery::Unblock { id, with_error } => {
                 out.put_u8(2);
@@ -84,18 +89,21 @@ impl NodeQuery {
             NodeQuery::CatchUp => out.put_u8(4),
             NodeQuery::Drain => out.put_u8(5),
             NodeQuery::StopPipelining => out.put_u8(6),
+            NodeQuery::LockRevocations(token) | NodeQuery::UnlockRevocations(token) => {
+                out.put_u8(7 + u8::from(matches!(self, NodeQuery::UnlockRevocations(_))));
+                out.put_u64_le(*token);
+            }
+            NodeQuery::HoldScripts(hold) => {
+                out.put_u8(9);
+                out.put_u64_le(hold.token);
+                encode_words(&hold.users, out);
+            }
         }
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<NodeQuery> {
         // A word that is dropped would widen the filter.
-        let words = |mut bytes: &[u8]| {
-            let mut words = Vec::new();
-            while !bytes.is_empty() {
-                words.push(bytes.read_field()?.to_vec());
-            }
-            (words.len() >= 2).then_some(words)
-        };
+        let words = |bytes| decode_words(bytes).filter(|words| words.len() >= 2);
         Some(match bytes.read_u8()? {
             0 => NodeQuery::List(words(bytes)?),
             1 => NodeQuery::Kill(words(bytes)?),
@@ -107,6 +115,12 @@ impl NodeQuery {
             4 => NodeQuery::CatchUp,
             5 => NodeQuery::Drain,
             6 => NodeQuery::StopPipelining,
+            7 => NodeQuery::LockRevocations(bytes.read_u64()?),
+            8 => NodeQuery::UnlockRevocations(bytes.read_u64()?),
+            9 => NodeQuery::HoldScripts(ScriptHold {
+                token: bytes.read_u64()?,
+                users: decode_words(bytes)?,
+            }),
             _ => return None,
         })
     }
@@ -123,8 +137,26 @@ impl NodeQuery {
             NodeQuery::CatchUp => CoreQuery::AdoptCatalog,
             NodeQuery::Drain => CoreQuery::Drain,
             NodeQuery::StopPipelining => CoreQuery::StopPipelining,
+            NodeQuery::LockRevocations(token) => CoreQuery::LockRevocations(*token),
+            NodeQuery::HoldScripts(hold) => CoreQuery::HoldScripts(hold.clone()),
+            NodeQuery::UnlockRevocations(token) => CoreQuery::UnlockRevocations(*token),
         })
     }
+}
+
+fn encode_words(words: &[Vec<u8>], out: &mut Vec<u8>) {
+    for word in words {
+        out.put_u32_le(word.len() as u32);
+        out.put_slice(word);
+    }
+}
+
+fn decode_words(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut words = Vec::new();
+    while !bytes.is_empty() {
+        words.push(bytes.read_field()?.to_vec());
+    }
+    Some(words)
 }
 
 pub(super) fn encode_target(target: Redirect, out: &mut impl BufMut) {

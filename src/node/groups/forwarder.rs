@@ -9,13 +9,14 @@
 //! The connections that only read get calls of their own, which need not wait for a commit.
 //!
 //! A command that finds its slot locked is sent again after a backoff, which holds its connection like a call. No lock
-//! ends between two commands of a call, because the steps that unlock come first in it.
+//! ends between two commands of a call, because the steps that unlock come first in it. It times out only
+//! if its group is not working (`liveness.rs`).
 //!
 //! A leader refuses a call whose writes may allocate more than it has room for, and names these *growing* writes
 //! (`reserve.rs`). Their connections then back off too, and the next calls carry half as many of them. A call that
 //! passes allows twice its number.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -24,8 +25,8 @@ use crate::base::config::Durability;
 use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::limits::{
     FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN, FORWARD_BYTES_PER_MS,
-    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, LOCK_BACKOFF_DIVISOR, NO_QUORUM_MS_MIN,
-    OVERDUE_BACKLOG_MS, OVERDUE_FORWARD_TIMEOUT_MS, RESERVATION_BACKOFF_MS,
+    FORWARD_RPCS_IN_FLIGHT_MAX, FORWARD_TIMEOUT_MS, LIVENESS_POLL_MS, LOCK_BACKOFF_DIVISOR,
+    NO_QUORUM_MS_MIN, OVERDUE_BACKLOG_MS, OVERDUE_FORWARD_TIMEOUT_MS, RESERVATION_BACKOFF_MS,
 };
 use crate::base::slot::Placement;
 use crate::base::slot_set::SlotSet;
@@ -40,6 +41,8 @@ use crate::node::order::sender::{Call, CallItem, ItemResult, Sender};
 use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::connection_order::{ConnectionId, Connections, connection};
 use crate::shard::{Caller, ForwardedCommand, Handback};
+
+use super::task_lock::{TaskLock, TaskLockGuard};
 
 const OVERTAKEN_MESSAGE: &str =
     "the command has not run: a split or move of its slot was aborted meanwhile";
@@ -174,6 +177,12 @@ struct GroupQueue {
     growing_max: Option<usize>,
     /// The group has had no room for the last call with growing writes.
     lacks_room: bool,
+    /// When the group was last known to be working, although commands waited for it.
+    working_ms: u64,
+    /// For how long commands have waited without a sign of life from the group. This core's stalls do not count.
+    silence_ms: u64,
+    /// Held while its leader is asked for that.
+    question: TaskLock,
 }
 
 struct QueuedCommand {
@@ -734,6 +743,9 @@ impl Forwarder {
         // If the group has declined a slot that the map still assigns to it, the map is outdated.
         let mut declined = retries.iter().map(|item| item.queue(map));
         let queue = self.queues.entry(group).or_default();
+        if has_replied {
+            queue.silence_ms = 0;
+        }
         if has_replied && growing_count > 0 {
             queue.lacks_room = false;
             queue.growing_max = queue.growing_max.max(Some(2 * growing_count));
@@ -760,6 +772,10 @@ impl Forwarder {
         (call, group): (u64, u16),
         locked: &mut Vec<QueuedCommand>,
     ) -> Option<u64> {
+        let working_ms = self.working_ms(group);
+        for item in locked.iter_mut().filter(|item| item.queued_ms < working_ms) {
+            (item.queued_ms, item.is_overdue) = (working_ms, false);
+        }
         for item in locked.extract_if(.., |item| {
             item.has_timed_out(self.timeout, self.last_tick_ms)
         }) {
@@ -782,8 +798,70 @@ impl Forwarder {
         self.schedule_poll();
     }
 
+    /// The groups that are due to be asked whether they are working. None is returned again while its guard lives.
+    pub fn take_slow_groups(&mut self, now_ms: u64) -> Vec<(u16, TaskLockGuard)> {
+        let is_late = |item: &QueuedCommand| now_ms >= item.queued_ms + LIVENESS_POLL_MS;
+        let mut groups = BTreeSet::from_iter(self.backoffs.keys().map(|(group, _)| *group));
+        groups.retain(|group| {
+            { self.queues.get(group) }.is_some_and(|queue| queue.items.iter().any(is_late))
+        });
+        let late_calls = (self.sender.calls()).filter(|call| call.items().iter().any(is_late));
+        groups.extend(late_calls.map(|call| call.target().group));
+        let take = |group| {
+            let queue = self.queues.entry(group).or_default();
+            let is_due = now_ms >= queue.working_ms + LIVENESS_POLL_MS;
+            Some((group, is_due.then(|| queue.question.try_lock())??))
+        };
+        groups.into_iter().filter_map(take).collect()
+    }
+
+    /// Records that `group` was working at `asked_ms`.
+    pub fn on_group_working(&mut self, group: u16, asked_ms: u64) {
+        self.queues.entry(group).or_default().silence_ms = 0;
+        self.restart_call_timeouts(group, asked_ms);
+    }
+
+    fn restart_call_timeouts(&mut self, group: u16, asked_ms: u64) {
+        let queue = self.queues.entry(group).or_default();
+        queue.working_ms = queue.working_ms.max(asked_ms);
+        let deadline_ms = asked_ms + FORWARD_TIMEOUT_MS + self.timeout.extension_ms_max();
+        (self.sender).postpone_deadlines(|target| target.group == group, deadline_ms);
+    }
+
+    /// Gives the groups and their queued commands their full time again, after a stall of this core. One that has long
+    /// been silent is left out, so that a series of stalls cannot hide its outage.
+    pub fn restart_timeouts(&mut self, map: &GroupMap, now_ms: u64) {
+        let silence_ms_max = self.timeout.0 / 2;
+        let may_work = |queue: &GroupQueue| queue.silence_ms < silence_ms_max;
+        for group in map.ids() {
+            if self.queues.get(&group).is_none_or(may_work) {
+                self.restart_call_timeouts(group, now_ms);
+            }
+        }
+        for queue in self.queues.values_mut().filter(|queue| may_work(queue)) {
+            (queue.items.iter_mut()).for_each(|item| item.queued_ms = now_ms);
+        }
+    }
+
+    /// The latest time that [`Forwarder::on_group_working`] has recorded for `group`, or 0.
+    pub fn working_ms(&self, group: u16) -> u64 {
+        self.queues.get(&group).map_or(0, |queue| queue.working_ms)
+    }
+
     /// Times out calls and queued commands. Called about ten times a second.
     pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
+        let awake_ms = now_ms
+            .saturating_sub(self.last_tick_ms)
+            .min(LIVENESS_POLL_MS);
+        for (id, queue) in &mut self.queues {
+            let is_awaited = !queue.items.is_empty()
+                || self.sender.calls().any(|call| call.target().group == *id);
+            queue.silence_ms = if is_awaited {
+                queue.silence_ms + awake_ms
+            } else {
+                0
+            };
+        }
         self.last_tick_ms = now_ms;
         let is_deposed = |target: &CallTarget| leader_of(target.group) != Some(target.leader);
         for id in self.sender.overdue_calls(is_deposed, now_ms) {

@@ -411,3 +411,22 @@ fn overdue_commands_fail_early_only_while_their_group_is_down() {
     harness.push(2, 200, "E");
     assert_eq!(harness.take_calls().1, ["100:E"]);
 }
+
+#[test]
+fn a_stall_restarts_the_timeouts_but_a_series_of_them_hides_no_outage() {
+    let mut harness = Harness::new();
+    harness.map.invalidate_leader(100, 2);
+    harness.push(1, 200, "A");
+    let mut stall_count = 0;
+    while harness.take_replies().is_empty() {
+        assert!(stall_count < 4);
+        stall_count += 1;
+        harness.now_ms += 2 * NO_QUORUM_TIMEOUT_MS;
+        (harness.forwarder).restart_timeouts(&harness.map, harness.now_ms);
+        for _ in 0..10 {
+            harness.take_calls();
+            harness.advance_time(100);
+        }
+    }
+    assert!(stall_count > 1);
+}

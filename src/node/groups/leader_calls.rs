@@ -51,6 +51,10 @@ pub enum LeaderRequest {
     Resolved(AttemptId),
     /// Asks for a position in the group's log at or after everything that it has committed.
     Position,
+    /// Fails unless the group commits entries. Needs cluster version 5.
+    Committing,
+    /// The same, also for the deciders of the group's locks.
+    Working,
     /// Makes the group refuse imports.
     Close,
     /// Logs [`MoveStep::Begin`] or [`MoveStep::Import`], or fails with the objection to it.
@@ -72,6 +76,8 @@ impl LeaderRequest {
             b"sizes" => LeaderRequest::Sizes,
             b"resolved" => LeaderRequest::Resolved(u128::to_le_bytes(next(rest)?)),
             b"position" => LeaderRequest::Position,
+            b"committing" => LeaderRequest::Committing,
+            b"working" => LeaderRequest::Working,
             b"close" => LeaderRequest::Close,
             b"begin" | b"import" => LeaderRequest::Start(MoveStep::parse(words)?),
             _ => return None,
@@ -105,6 +111,8 @@ impl From<LeaderRequest> for Request {
             LeaderRequest::Sizes => words("sizes", &[]),
             LeaderRequest::Resolved(id) => words("resolved", &[&u128::from_le_bytes(id)]),
             LeaderRequest::Position => words("position", &[]),
+            LeaderRequest::Committing => words("committing", &[]),
+            LeaderRequest::Working => words("working", &[]),
             LeaderRequest::Close => words("close", &[]),
             LeaderRequest::Start(step) => step.to_words(),
         };

@@ -12,6 +12,7 @@
 //! | `gossip`, `caller` | keep the *group map* (each group's slots, leader and members) current |
 //! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | queue and send the commands of local clients whose slots belong to other groups |
+//! | `liveness` | keeps those commands from timing out while their group is only slow |
 //! | `serve`, `reserve` | run the commands that nodes of other groups forward to this group, within `maxmemory` |
 //! | `fan_out`, `waits`, `parts` | run keyspace-wide and blocking commands as parts, under `keyspace-scope cluster` |
 //! | `transactions` | runs commands and transactions over several slots atomically, under the same setting |
@@ -72,6 +73,7 @@ mod forwarder;
 mod forwarder_tests;
 mod gossip;
 mod leader_calls;
+mod liveness;
 mod local_node;
 mod mirror;
 mod move_error;
@@ -169,7 +171,7 @@ impl Groups {
         let gossip = Gossip::new(&node, &fence, &move_status);
         let leader_calls = LeaderCalls::new(&node, &gossip);
         let mirror = CatalogMirror::new(&node, &gossip);
-        let forwarding = Forwarding::new(&node, &gossip);
+        let forwarding = Forwarding::new(&node, &gossip, &leader_calls);
         let locks = Locks::new(&node);
         let resolver = Resolver::new(&node, &leader_calls, &locks);
         let transactions = Transactions::new(&node, &gossip, &forwarding, &resolver);
@@ -244,6 +246,7 @@ impl Groups {
         self.event_listener.update_event_demands();
         self.event_source.end_idle_streams();
         if self.node.map().version() > 0 || self.node.catalog().is_partitioned() {
+            self.forwarding.ask_slow_groups();
             self.forwarding.expire_calls();
             self.resolver.tick_transactions();
             self.maintenance.run_split_maintenance();

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
@@ -14,11 +13,12 @@ use crate::base::limits::SCRIPT_LOOKUP_MS;
 use crate::command::fan_out::{SCRIPT_BODIES_ID, script_bodies};
 use crate::command::{CACHE_SCRIPT_ID, mutation};
 use crate::net::resp::{encode_array_header, encode_bulk};
-use crate::rt::{self, net};
+use crate::rt;
 use crate::shard::ForwardedCommand;
 
 use super::ForwardedCommandReply;
 use super::calls::Forwarding;
+use super::liveness::is_long_command_running;
 
 pub(super) fn is_lookup(request: &ForwardedCommand) -> bool {
     mutation::parse_header(&request.command).is_some_and(|header| header.id == SCRIPT_BODIES_ID)
@@ -29,9 +29,13 @@ pub(super) fn is_lookup(request: &ForwardedCommand) -> bool {
 pub(super) fn start_lookup(forwarding: &Rc<Forwarding>, request: ForwardedCommand) {
     let forwarding = forwarding.clone();
     rt::spawn(async move {
-        let (timeout, mut bodies) = (Duration::from_millis(SCRIPT_LOOKUP_MS), BTreeSet::new());
-        net::with_timeout(timeout, ask_groups(&forwarding, &request, &mut bodies)).await;
-        if let Some(slot) = slot_of_group(&forwarding, forwarding.node.group().id()) {
+        let (group, mut bodies) = (forwarding.node.group().id(), BTreeSet::new());
+        let groups = Vec::from_iter(forwarding.node.map().ids());
+        let asked = ask_groups(&forwarding, &groups, &request, &mut bodies);
+        forwarding
+            .unless_silent(&groups, SCRIPT_LOOKUP_MS, asked)
+            .await;
+        if let Some(slot) = slot_of_group(&forwarding, group) {
             let store = |body: &Vec<u8>| {
                 let mut command = Vec::new();
                 mutation::write_slices(
@@ -49,7 +53,10 @@ pub(super) fn start_lookup(forwarding: &Rc<Forwarding>, request: ForwardedComman
                     false,
                 )
             };
-            net::with_timeout(timeout, join_all(bodies.iter().map(store))).await;
+            let stored = join_all(bodies.iter().map(store));
+            forwarding
+                .unless_silent(&[group], SCRIPT_LOOKUP_MS, stored)
+                .await;
         }
         let mut reply = Vec::new();
         encode_array_header(bodies.len(), &mut reply);
@@ -68,14 +75,23 @@ fn slot_of_group(forwarding: &Forwarding, group: u16) -> Option<u16> {
 
 async fn ask_groups(
     forwarding: &Rc<Forwarding>,
+    groups: &[u16],
     request: &ForwardedCommand,
     bodies: &mut BTreeSet<Vec<u8>>,
 ) {
     let header = mutation::parse_header(&request.command).expect("an encoded command");
-    let groups = Vec::from_iter(forwarding.node.map().ids());
+    if is_long_command_running() {
+        // It may have kept this node from gossiping, so that the leaders count as unknown.
+        join_all(
+            groups
+                .iter()
+                .map(|group| forwarding.leader_calls.find_leader(*group)),
+        )
+        .await;
+    }
     let slots = groups
-        .into_iter()
-        .filter_map(|group| slot_of_group(forwarding, group));
+        .iter()
+        .filter_map(|group| slot_of_group(forwarding, *group));
     let ask =
         |slot| forwarding.forward_part(slot, request.command.clone(), None, request.caller, false);
     let mut replies = FuturesUnordered::from_iter(slots.map(ask));

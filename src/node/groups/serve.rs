@@ -22,17 +22,19 @@ use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::base::payload::Payload;
 use crate::command::cross_group::{MISROUTED_REPLY, carries_part};
 use crate::command::{
-    EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation, transaction_args,
+    EXEC_ID, Flags, Group, ONCE_ID, Spec, by_id, custom, decode_queued_command, mutation,
+    transaction_args,
 };
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::order::call_id::CallId;
 use crate::node::order::remote::{
-    REQUEST_FLAG_ALL_VOTERS, STATUS_NO_ROOM, STATUS_REFUSED, STATUS_UNKNOWN, decode_replies,
-    rewrite_request,
+    REQUEST_FLAG_ALL_VOTERS, REQUEST_FLAG_DIVISIBLE, STATUS_NO_ROOM, STATUS_REFUSED,
+    STATUS_UNKNOWN, commands_of_request, decode_replies, rewrite_request,
 };
 use crate::raft::response::OK;
+use crate::rt;
 
 use super::gossip::Gossip;
 use super::local_node::{LocalNode, ok_response};
@@ -84,6 +86,9 @@ impl ForwardedCommandServer {
             return Box::pin(ready(self.build_response(STATUS_REFUSED, 0, true, &[])));
         };
         let (commands, sender) = (body.slice(3..), id.map(|id| id.sender));
+        if let Some(NoRoom(needs)) = self.writes_that_await_memory(&commands) {
+            return Box::pin(ready(self.build_response(STATUS_NO_ROOM, 0, false, &needs)));
+        }
         let request = self
             .locks
             .admit_locks(commands.clone(), sender)
@@ -133,6 +138,24 @@ impl ForwardedCommandServer {
         response.put_slice(&map);
         response.put_slice(replies);
         response.freeze()
+    }
+
+    /// Like a local write, one that may need memory waits while the memory is full and some is being freed, as after a
+    /// flush. Its sender tries again.
+    fn writes_that_await_memory(&self, request: &[u8]) -> Option<NoRoom> {
+        // Before the memory usage, because the freeing may finish between the two checks.
+        let may_wait = rt::is_discarding() && request.first()? & REQUEST_FLAG_DIVISIBLE != 0;
+        if !may_wait || !self.node.rpc().sequencer.is_memory_full() {
+            return None;
+        }
+        let may_grow = |command| {
+            let spec = mutation::parse_header(command).and_then(|header| by_id(header.id));
+            let is_script = |spec: &Spec| spec.group == Group::Scripting && spec.writes();
+            oom_error(command).is_some()
+                || spec.is_some_and(|spec| is_script(spec) || spec.id == ONCE_ID)
+        };
+        let needs = Vec::from_iter(commands_of_request(request)?.map(may_grow).map(u8::from));
+        needs.contains(&1).then_some(NoRoom(needs))
     }
 
     /// Applies the admission checks that only this group can make: whether its memory is full, and whether all its

@@ -40,6 +40,8 @@ pub struct SelfReport {
     pub disk_size_bytes: Option<u64>,
     pub console_url: Option<String>,
     pub incoming_checkpoint: Option<CheckpointProgress>,
+    /// While it copies the eventual databases from another node: how many percent it has.
+    pub eventual_loading_percent: Option<u64>,
     pub has_disk_fault: bool,
     pub is_witness: bool,
     /// Its writes have durability `all` by default.
@@ -65,6 +67,9 @@ impl SelfReport {
                     remaining_ms: node.number("quorate_sync_remaining_ms"),
                     is_installing: phase == "installing",
                 }),
+            eventual_loading_percent: node
+                .number("node_eventual_loaded_percent")
+                .filter(|percent| *percent < 100),
             is_witness: node.is_set("node_witness"),
             needs_all_voters: node.text("durability") == "all" && !node.is_set("node_witness"),
             has_disk_fault: !node.text("log_failure").is_empty()

@@ -118,13 +118,23 @@ impl Report {
         info
     }
 
-    /// Why this group would stop serving without `member`; `None` if it may be stopped.
+    /// Why this group would stop serving, or lose data, without `member`; `None` if it may be stopped.
     pub fn objection_to_stopping(&self, member: &Member) -> Option<String> {
         if self.leader.is_none() || member.id.is_none() {
             return Some("no leader of its group is known to have a quorum".into());
         }
         if self.claim.as_ref().is_some_and(|claim| claim.is_splitting) {
             return Some("its group is being split".into());
+        }
+        let mut copies =
+            (self.members.iter()).filter(|other| other.id != member.id && !other.is_witness());
+        if !copies.clone().any(|other| other.is_ready)
+            && let Some(loading) = copies.find(|other| other.own.eventual_loading_percent.is_some())
+        {
+            return Some(format!(
+                "{} is still copying the eventual databases",
+                loading.address
+            ));
         }
         if !member.is_voter {
             return None;

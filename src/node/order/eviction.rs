@@ -8,6 +8,7 @@
 //! - The policy ranks the keys of all shards together, however unevenly they are spread (`eviction/shares.rs`).
 //! - No shard's keys are evicted while another frees enough memory by dropping the keys of other groups.
 //! - A key that is modified after its selection is not evicted, because the eviction command carries the key's version.
+//!   The selected entries of a typed map are, since a busy map always changes.
 //! - Only as many candidates are requested as upcoming writes are expected to need. Old candidates are discarded,
 //!   because clients may have accessed them since their selection.
 //! - An iteration of the event loop starts one search, and more only to make room for its own writes. So a large
@@ -29,7 +30,7 @@ use crate::base::limits::{
 };
 use crate::base::retry::Deadline;
 use crate::base::slot::slot_of;
-use crate::command::{EVICT_ID, mutation};
+use crate::command::{EVICT_FIELDS_ID, EVICT_ID, mutation};
 use crate::data::keyspace::{Victim, VictimSearch, Victims};
 use crate::rt::{memory, waste};
 
@@ -358,8 +359,14 @@ impl Eviction {
         {
             bytes += victim.bytes;
             let (slot, version) = (slot_of(&victim.key), victim.version.to_le_bytes());
-            let arguments: [&[u8]; 2] = [&victim.key, &version];
-            mutation::write_slices(&mut commands, EVICT_ID, slot, victim.db, &arguments);
+            if victim.fields.is_empty() {
+                let arguments: [&[u8]; 2] = [&victim.key, &version];
+                mutation::write_slices(&mut commands, EVICT_ID, slot, victim.db, &arguments);
+            } else {
+                let words = std::iter::once(&victim.key).chain(&victim.fields);
+                let arguments = Vec::from_iter(words.map(|word| &**word));
+                mutation::write_slices(&mut commands, EVICT_FIELDS_ID, slot, victim.db, &arguments);
+            }
         }
         self.candidate_bytes = self.candidate_bytes.saturating_sub(bytes);
         if bytes > 0 {
@@ -495,6 +502,7 @@ mod tests {
                     bytes: 1000,
                     version: 1,
                     key: b"key"[..].into(),
+                    fields: Vec::new(),
                 };
                 let victims = Victims {
                     keys: vec![victim],
@@ -573,6 +581,7 @@ mod tests {
                 bytes: 1000,
                 version: 1,
                 key: b"key"[..].into(),
+                fields: Vec::new(),
             };
             let finished = Victims {
                 keys: vec![victim],

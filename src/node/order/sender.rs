@@ -216,6 +216,15 @@ impl<Target, Item: CallItem> Sender<Target, Item> {
         }
     }
 
+    /// Postpones the deadlines of the calls with a [`CallId`] to a leader that `is_working`, to `deadline_ms`.
+    pub fn postpone_deadlines(&mut self, is_working: impl Fn(&Target) -> bool, deadline_ms: u64) {
+        for sent in &mut self.in_flight {
+            if sent.has_call_id && is_working(&sent.call.target) {
+                sent.deadline_ms = sent.deadline_ms.map(|ms| ms.max(deadline_ms));
+            }
+        }
+    }
+
     /// Returns the ids of the calls that are past their deadline, or that have no [`CallId`] and whose leader was
     /// replaced more than [`DEPOSED_LEADER_TIMEOUT_MS`] ago. The user ends them with [`Outcome::Unknown`]. Called about
     /// ten times a second.

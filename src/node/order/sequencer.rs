@@ -53,7 +53,7 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{LEADER_REQUEST_RETRY_MS, RECOVERY_EPOCH_STEP};
 use crate::command::Rng;
-use crate::command::lua;
+use crate::command::{long_scan, lua};
 use crate::data::keyspace::{DigestRequest, VictimSearch, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{SplitStep, epoch_of, group_of};
@@ -341,7 +341,7 @@ impl Sequencer {
         timeouts.record_waits(
             &mut state.queue,
             role,
-            lua::is_long_script_running(),
+            lua::is_long_script_running() || long_scan::is_long_scan_running(),
             now_ms,
         );
         state.check_timeouts(now_ms);

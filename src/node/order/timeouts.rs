@@ -106,7 +106,7 @@ impl Timeouts {
     }
 
     /// Records what the batches have waited for since the last call. The time does not count towards the timeouts if a
-    /// long script ran on this node (`is_busy`) or on the leader. Without a quorum, it is exempt only if the script has
+    /// long script or scan ran on this node (`is_busy`) or on the leader. Without a quorum, it is exempt only if that has
     /// blocked this core.
     pub fn record_waits(
         &mut self,

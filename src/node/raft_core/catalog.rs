@@ -408,7 +408,8 @@ impl RaftCore {
         let is_ready = catalog.version() >= proposer.version_max()
             && proposer.differing_settings(catalog).iter().all(is_too_new)
             && proposer.change_for_configured_users(catalog).is_none()
-            && self.has_reported_script_memory(catalog);
+            && self.has_reported_script_memory(catalog)
+            && self.has_reported_registrations(catalog);
         if is_ready {
             // From now on, clients' changes take precedence over the configuration.
             proposer.discard_config(catalog);

@@ -176,6 +176,6 @@ fn is_setting(row: &Row) -> bool {
     // The writes to an eventual database are not logged.
     matches!(
         row.table,
-        Table::Cluster | Table::Memory | Table::Settings | Table::Users
+        Table::Cluster | Table::Memory | Table::Application | Table::Settings | Table::Users
     ) && row.name != b"eventual-databases"
 }

@@ -1,7 +1,8 @@
 //! The trigger for automatic checkpoints. One is due when, since the last one started, the log has grown by more than
 //! both a threshold and the estimated cost of the next checkpoint in bytes. So checkpoints never write more than the
 //! log did. In a cluster, a due checkpoint waits for its turn (`node/cluster/checkpoint_turn.rs`), but only until the
-//! log has grown twice as much. A checkpoint is also due if the last one turns out to be corrupt.
+//! log has grown twice as much. A checkpoint is also due if the last one turns out to be corrupt, or lacks an entry
+//! that a restart needs.
 //!
 //! If a checkpoint fails, the log growth that it would have covered is added back to the counter, and the checkpoint is
 //! retried a second later.
@@ -21,6 +22,8 @@ pub struct LogGrowth {
     log_bytes: u64,
     grown_bytes: u64,
     next_attempt_ms: u64,
+    /// See [`StateMachine::require_checkpoint`].
+    required_index: u64,
 }
 
 impl LogGrowth {
@@ -52,6 +55,11 @@ impl LogGrowth {
 }
 
 impl StateMachine {
+    /// Makes a checkpoint due until one covers the entry at `index`.
+    pub fn require_checkpoint(&self, index: u64) {
+        self.status.borrow_mut().growth.required_index = index;
+    }
+
     /// Whether to start a checkpoint, given the log's size. Returning true also delays the next attempt. Call it about
     /// ten times a second. `poll_turn` returns whether it is this node's turn.
     pub fn should_start_checkpoint(
@@ -68,8 +76,9 @@ impl StateMachine {
         let mut status = self.status.borrow_mut();
         status.growth.sample(log_bytes);
         let (grown_bytes, due_bytes) = (status.growth.grown_bytes, log_bytes_max.max(next_bytes));
-        let has_grown =
-            grown_bytes > due_bytes && self.sequencer.position().index > status.last_index;
+        let has_grown = (grown_bytes > due_bytes
+            || status.growth.required_index > status.last_index)
+            && self.sequencer.position().index > status.last_index;
         let is_due = (has_grown || self.store.is_newest_corrupt())
             && !self.incoming.is_in_progress()
             && !self.is_splitting()

@@ -172,6 +172,7 @@ impl RaftCore {
             change.set_node_memory_limit(state.node_id, local_bytes);
         }
         self.report_script_memory(catalog, &mut change);
+        self.report_registrations(catalog, &mut change);
         if self.sequencer.raft_status().is_active_leader() {
             let is_member = |node| state.members.iter().any(|peer| peer.member.id == node);
             for (node, _) in catalog.memory_limits() {

@@ -36,6 +36,7 @@ mod quarantine;
 mod recover;
 mod recover_group;
 mod redis_data;
+mod registrations;
 mod reports;
 mod run;
 #[cfg(not(feature = "sim"))]
@@ -313,6 +314,11 @@ impl RaftCore {
         self.shards_recovering.get() == 0
     }
 
+    /// Whether the leader no longer has this node as a member.
+    pub(super) fn is_removed(&self) -> bool {
+        (self.cluster.as_ref()).is_some_and(|cluster| cluster.is_removed.get())
+    }
+
     /// Brings `status` up to date, and returns whether it changed.
     pub fn refresh_status(&self, status: &mut NodeStatus) -> bool {
         let raft_status = self.sequencer.raft_status();
@@ -331,11 +337,10 @@ impl RaftCore {
             withholds_vote: self.group.withholds_vote(),
             are_votes_withheld: self.health.are_votes_withheld.get(),
             misses_entries: self.misses_entries(),
-            is_removed: self
-                .cluster
-                .as_ref()
-                .is_some_and(|cluster| cluster.is_removed.get()),
+            is_removed: self.is_removed(),
         };
+        // It reaches the other cores with the first role.
+        status.node_id = self.group.node_id();
         status.update(raft_status, degradation, |leader| {
             let address = self.group.address_of(leader)?;
             Some(address.client().into())

@@ -258,6 +258,10 @@ impl CheckpointProvider for RaftCore {
         RaftCore::is_quarantined(self)
     }
 
+    fn is_removed(&self) -> bool {
+        RaftCore::is_removed(self)
+    }
+
     fn cluster_id(&self) -> u64 {
         self.cluster_id.get()
     }

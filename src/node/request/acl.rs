@@ -12,7 +12,7 @@ use crate::base::config::replace_file_with_secrets;
 use crate::client::{Client, Flow, Request, fail_now, reply_now};
 use crate::command::{
     DELETE_USERS_ID, REPLACE_USERS_ID, SET_USER_ID, acl_replies, load_acl_file, redact_rule,
-    rule_options, validate_setuser_rules,
+    rule_options, validate_user,
 };
 use crate::data::acl::{
     DEFAULT_USER_NAME, Password, Users, hash_password_rule, is_valid_user_name, join_selectors,
@@ -24,6 +24,7 @@ use crate::node::core::outbox::AclDenial;
 use super::admit::acl_log_context;
 use super::audit::log_change;
 use super::handlers::SessionHandlers;
+use super::revocation::must_await_lock;
 use super::user_lease::{hold_reply_until_settled, postpone_if_disputed, require_user_lease};
 
 pub(super) const HANDLERS: SessionHandlers = &[
@@ -166,10 +167,18 @@ fn change_users(
 }
 
 /// Checks that a write to the catalog (the replicated users and settings) can be submitted now.
-pub(super) fn admit_catalog_write(engine: &mut Engine, client: &mut Client) -> Result<(), Flow> {
-    match catalog_write_must_wait(engine, client) {
+pub(super) fn admit_catalog_write(
+    engine: &mut Engine,
+    client: &mut Client,
+    request: Request<'_>,
+) -> Result<(), Flow> {
+    if catalog_write_must_wait(engine, client) {
+        return Err(Flow::Retry);
+    }
+    require_user_lease(engine, client)?;
+    match must_await_lock(engine, client, request) {
         true => Err(Flow::Retry),
-        false => require_user_lease(engine, client),
+        false => Ok(()),
     }
 }
 
@@ -202,7 +211,7 @@ pub(super) fn set_password(
 
 /// `ACL SETUSER name [rule ..]`
 fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if let Err(flow) = admit_catalog_write(engine, client) {
+    if let Err(flow) = admit_catalog_write(engine, client, request) {
         return flow;
     }
     let (name, words) = (request.args.get(2), request.args.iter_from(3));
@@ -224,8 +233,8 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     };
     let options = rule_options(&engine.config);
     let known = engine.users.get(name).map(Arc::as_ref);
-    let rules = match validate_setuser_rules(known, name, &rules, &options) {
-        Ok(rules) => rules,
+    let rules = match validate_user(known, name, &rules, &options) {
+        Ok((_, rules)) => rules,
         Err(error) => return reply_now(client, Err(error)),
     };
     let all_channels: &[u8] = if options.all_channels { b"1" } else { b"0" };
@@ -241,7 +250,7 @@ fn set_user(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 
 /// `ACL DELUSER name ..`
 fn delete_users(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if let Err(flow) = admit_catalog_write(engine, client) {
+    if let Err(flow) = admit_catalog_write(engine, client, request) {
         return flow;
     }
     let names: Vec<&[u8]> = request.args.iter_from(2).collect();
@@ -261,7 +270,7 @@ const NO_ACL_FILE: Error = Error::from_static(
 
 /// `ACL LOAD`: replaces the users of the whole cluster with those in this node's ACL file.
 fn load(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    if let Err(flow) = admit_catalog_write(engine, client) {
+    if let Err(flow) = admit_catalog_write(engine, client, request) {
         return flow;
     }
     if engine.config.acl_file().is_none() {

@@ -200,9 +200,16 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         );
         return reply_now(client, Err(Error::new(text)));
     }
-    let mut cluster_wide = changes.cluster_wide.iter();
-    if engine.catalog.is_partitioned() && cluster_wide.any(|(name, _)| name == "eventual-databases")
+    let sets_eventual = (changes.cluster_wide.iter()).any(|(name, _)| name == "eventual-databases");
+    // Until this node has copied them, it cannot tell whether they are empty.
+    if sets_eventual
+        && is_copying_eventual_databases(engine)
+        && super::user_lease::waited_ms(client) < engine.config.no_quorum_timeout_ms()
     {
+        client.is_postponed = true;
+        return Flow::Retry;
+    }
+    if sets_eventual && engine.catalog.is_partitioned() {
         let text = "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - a partitioned \
                     cluster has no eventual databases";
         return reply_now(client, Err(Error::from_static(text)));
@@ -211,7 +218,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
         return reply_now(client, Err(error));
     }
     let is_local = changes.cluster_wide.is_empty() && changes.password.is_none();
-    if !is_local && let Err(flow) = acl::admit_catalog_write(engine, client) {
+    if !is_local && let Err(flow) = acl::admit_catalog_write(engine, client, request) {
         return flow;
     }
     if let Some(name) = changes.local.iter().find(|name| name.is_tls())
@@ -249,11 +256,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
             queries,
         );
     }
-    if changes
-        .cluster_wide
-        .iter()
-        .any(|(name, _)| name == "eventual-databases")
-    {
+    if sets_eventual {
         return engine.query_all_cores(
             client,
             request.id,
@@ -310,6 +313,10 @@ fn set_cluster_wide(
     Flow::Continue
 }
 
+fn is_copying_eventual_databases(engine: &Engine) -> bool {
+    engine.status.has_peers() && engine.eventual.is_loading()
+}
+
 /// Completes `CONFIG SET eventual-databases` once every core has reported its key counts. Only empty databases may
 /// become, or stop being, eventually consistent. The change goes through the log.
 pub(super) fn set_eventual_databases(
@@ -330,6 +337,7 @@ pub(super) fn set_eventual_databases(
         &engine.catalog,
         settings,
         used.map(|info| info.database),
+        is_copying_eventual_databases(engine),
     ) {
         Ok(change) => change.to_bytes(),
         Err(error) => {

@@ -1,7 +1,7 @@
 //! Admission: all checks that a command must pass before it runs.
 //!
 //! They apply to every request, including commands queued in `MULTI` and the command inside a `WITH`. The fast path
-//! costs four comparisons.
+//! costs a few comparisons.
 //!
 //! - A connection with too many pending replies waits.
 //! - A command that the user's ACL does not permit is rejected.
@@ -15,6 +15,7 @@
 //! - While a script is overdue, a command gets `-BUSY`.
 //! - If memory is full, a command that needs memory is rejected, or waits while memory is being freed.
 //! - A command that needs a newer cluster version is rejected, so that no older node finds it in the log.
+//!   So is a custom command that a member lacks (`deployment.rs`).
 //! - A follower in redirect mode replies with the leader's address. So does a witness (a voter that stores no data),
 //!   for commands that need data.
 
@@ -36,7 +37,8 @@ use crate::net::resp::{Args, Error, Failure};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 
-use super::dispatch::runs_on_eventually_consistent_db;
+use super::deployment::check_deployment;
+use super::dispatch::{ends_transaction, runs_on_eventually_consistent_db};
 use super::sentinel::{Redirect, RedirectPolicy, must_await_switch_master};
 use super::user_lease::{check_user_lease, must_await_settlement};
 use super::witness::{CLUSTER_USERS_UNKNOWN, WitnessAccess, witness_access};
@@ -69,9 +71,7 @@ impl Engine {
                 client.script.on_request_held(self.now_ms);
                 Err(Flow::Retry)
             }
-            Ok(spec)
-                if client.session.login.is_unrestricted() && self.admission.is_unrestricted() =>
-            {
+            Ok(spec) if client.session.login.is_unrestricted() && self.skips_checks(spec) => {
                 Ok(spec)
             }
             Ok(spec) if must_await_settlement(self, client, spec, args) => Err(Flow::Retry),
@@ -79,14 +79,26 @@ impl Engine {
                 self.admit_slow_path(client, spec, args)
             }
             Ok(spec) => match self.check_access(client, spec, args) {
+                Some(Failure::Command(error)) if ends_transaction(client, resolved, args) => {
+                    Err(self.deny_access(client, error.discarding_transaction().into()))
+                }
                 Some(error) => Err(self.deny_access(client, error)),
-                None if self.admission.is_unrestricted() => Ok(spec),
+                None if self.skips_checks(spec) => Ok(spec),
                 None => self.admit_slow_path(client, spec, args),
             },
             // The unknown command is a line of an HTTP request.
             Err(_) if args.is(0, "post") || args.is(0, "host:") => Err(self.refuse_http(client)),
+            Err(error) if ends_transaction(client, resolved, args) => {
+                Err(self.refuse(client, error.clone().discarding_transaction()))
+            }
             Err(error) => Err(self.refuse(client, error.clone())),
         }
+    }
+
+    /// A custom command may need a type that the application has only just registered.
+    #[inline]
+    fn skips_checks(&self, spec: &Spec) -> bool {
+        self.admission.is_unrestricted() && !spec.is_custom()
     }
 
     /// Replies with the error of [`Engine::check_access`], unless the request must wait for the users to be known.
@@ -145,6 +157,7 @@ impl Engine {
             return Err(self.refuse(client, error));
         }
         check_user_lease(self, client, spec, args)?;
+        check_deployment(self, client, spec)?;
         // An eventually consistent database needs no leader, and checks memory itself.
         if self.eventual.is_eventually_consistent(client.session.db)
             && runs_on_eventually_consistent_db(spec)
@@ -490,7 +503,7 @@ impl Engine {
         client.is_postponed.then_some(Flow::Retry)
     }
 
-    fn is_within_startup_timeout(&self) -> bool {
+    pub(super) fn is_within_startup_timeout(&self) -> bool {
         self.serving_ms() < self.config.no_quorum_timeout_ms()
     }
 
@@ -554,7 +567,14 @@ impl Engine {
             return;
         };
         let mut spans = Vec::new();
-        for queued in &mut transaction.queued_commands {
+        for (position, queued) in transaction.queued_commands.iter_mut().enumerate() {
+            if transaction
+                .internal_positions
+                .binary_search(&position)
+                .is_ok()
+            {
+                continue;
+            }
             let Some((spec, db, args)) = decode_queued_command(queued, &mut spans) else {
                 continue;
             };

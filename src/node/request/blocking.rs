@@ -41,7 +41,7 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         // Invalidation messages for a `CLIENT TRACKING` client queue behind its pending replies, and a blocking
         // command's reply may never come. So wait until the earlier replies are sent.
         let must_drain = client.session.tracking.is_on() && !client.is_idle();
@@ -52,7 +52,7 @@ impl Engine {
         {
             return Flow::Retry;
         }
-        let slot = match self.shard_target(spec, args) {
+        let slot = match self.shard_target(request) {
             ShardTarget::One(slot, _) => slot,
             ShardTarget::Many => mutation::NO_SINGLE_SLOT,
         };
@@ -124,7 +124,7 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         // Its parts would not keep their place among the connection's other commands.
         if !client.is_idle() {
             return Flow::Retry;
@@ -201,8 +201,7 @@ impl Engine {
             }
         }
         // This node's data cannot tell when a key is ready.
-        if unlikely(self.is_quarantined()) {
-            let error = Unavailable::Diverged.into();
+        if let Some(error) = self.waiting_refusal() {
             self.with_shard_and_host(clients, |shard, host| shard.fail_all_waits(&error, host));
         }
         let due_ms = self.shard.as_ref().and_then(Shard::next_wait_due_ms);

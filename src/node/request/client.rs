@@ -13,6 +13,7 @@ use crate::node::groups::clients::NodeQuery;
 
 use super::handlers::SessionHandlers;
 use super::peer_clients::query_all_nodes;
+use super::revocation::must_await_lock;
 use super::user_lease::require_user_lease;
 use super::{maintenance, waiting};
 
@@ -198,6 +199,7 @@ fn list(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 fn kill(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let old_form = request.args.len() == 3;
     match parse_filter(engine, client, request.args) {
+        Ok(_) if must_await_lock(engine, client, request) => Flow::Retry,
         Ok(filter) => {
             let for_peers = words_for_peers(&filter, request.args).map(NodeQuery::Kill);
             let queries = (CoreRequest::KillClients(filter), for_peers);

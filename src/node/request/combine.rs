@@ -67,6 +67,9 @@ impl Engine {
             // A failure ends the wait too: the change's own client is told that it is unconfirmed.
             return self.admission.former_users.on_settled(change);
         }
+        if let Continuation::RevocationStep(token) = gather.continuation {
+            return super::revocation::on_step_done(self, token, &gather.responses, clients);
+        }
         if let Continuation::AllCoresChanged(core, request_id) = gather.continuation {
             // All cores give the same response.
             let response = gather.responses.swap_remove(0);

@@ -3,9 +3,10 @@
 
 use crate::base::clock;
 use crate::base::limits::{
-    CLIENT_DRAIN_MS, NODE_CATCH_UP_MS, PAUSE_DRAIN_MS, SPLIT_WAIT_MS, USER_LEASE_MS,
+    CLIENT_DRAIN_MS, NODE_CATCH_UP_MS, PAUSE_DRAIN_MS, REVOCATION_LOCK_POLL_MS, SPLIT_WAIT_MS,
+    USER_LEASE_MS,
 };
-use crate::client::{BusyClients, Clients};
+use crate::client::{BusyClients, Clients, LockToken};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Awaited, CoreResponse, PendingWait};
 
@@ -43,7 +44,7 @@ pub(super) fn stop_pipelining(
             client.hold_requests_until_idle();
         }
     }
-    start_wait(engine, requester, Awaited::Pipelines(busy));
+    start_wait(engine, requester, Awaited::Requests(busy));
 }
 
 /// Answers the requests of [`start_wait`] that are done. Call it after the core has adopted its shard's catalog.
@@ -62,6 +63,9 @@ pub(in crate::node) fn poll_waits(engine: &mut Engine, clients: &mut impl Client
                 }
                 CoreResponse::Count(count)
             }
+            Awaited::RevocationLock(token) => {
+                CoreResponse::Count(try_grant_lock(engine, token).into())
+            }
             _ => CoreResponse::Done(Ok(())),
         };
         let (core, id) = wait.requester;
@@ -72,6 +76,12 @@ pub(in crate::node) fn poll_waits(engine: &mut Engine, clients: &mut impl Client
             .send_to_cores(&mut engine.outbox.mailbox);
         engine.outbox.respond(core, id, response);
     }
+}
+
+/// Without a quorum, the holder's change would keep the others waiting until it has timed out.
+fn try_grant_lock(engine: &mut Engine, token: LockToken) -> bool {
+    (engine.deferred.revocation_lock).try_grant(token, clock::monotonic_ms())
+        || !engine.has_quorum()
 }
 
 fn must_wait(
@@ -88,8 +98,11 @@ fn must_wait(
             let is_busy = engine.admission.former_users.busy_clients.poll(clients);
             is_catching_up && !engine.status.has_peers() || is_busy && waited_ms < USER_LEASE_MS
         }
-        Awaited::KilledClients { busy, .. } | Awaited::Pipelines(busy) => {
+        Awaited::KilledClients { busy, .. } | Awaited::Requests(busy) => {
             busy.poll(clients) && waited_ms < CLIENT_DRAIN_MS
+        }
+        Awaited::RevocationLock(token) => {
+            waited_ms < REVOCATION_LOCK_POLL_MS && !try_grant_lock(engine, *token)
         }
         Awaited::Writes(busy) => {
             let has_writes = engine.writes.has_writes()

@@ -132,11 +132,7 @@ fn run_internal(
     let Some(spec) = by_id(id) else {
         return reply_now(client, Err(Error::SYNTAX));
     };
-    let request = Request {
-        spec,
-        args,
-        ..request
-    };
+    let request = Request::new(request.id, spec, args);
     // An operator inspects a quarantined node to see how it differs, so the leader's data would mislead.
     match engine.status.degraded.is_quarantined {
         true => engine.read_own_data(client, request),

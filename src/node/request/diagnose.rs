@@ -89,7 +89,7 @@ fn query_command_log(
     request: Request<'_>,
     build: impl FnOnce(CommandLogKind, usize) -> (CoreRequest, Continuation),
 ) -> Flow {
-    let Request { id, spec, args } = request;
+    let Request { id, spec, args, .. } = request;
     let is_named = |kind: &CommandLogKind| {
         spec.name.starts_with("slowlog") || args.is(args.len() - 1, kind.name())
     };

@@ -1,23 +1,25 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
-use crate::base::config::Durability;
+use crate::base::config::{Consistency, Durability};
+use crate::base::error::Unavailable;
 use crate::base::hint::unlikely;
 use crate::base::metrics::error_reply_total;
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
 use crate::command::session::Role;
 use crate::command::{
-    Flags, Route, Spec, by_name, has_uncached_script, is_db_independent, may_be_provisional,
+    Flags, Group, Route, Spec, by_name, has_uncached_script, is_db_independent, may_be_provisional,
     mutation, resolve, runs_script, single_slot,
 };
 use crate::data::keyspace::Hash64;
+use crate::features::eventual::{CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED};
 use crate::features::tracking::clear_caching_override;
 use crate::net::resp::{Args, CommandCost, Error, Failure, Protocol};
 use crate::node::core::command_log::Sender;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
-use crate::shard::Shard;
 
+use super::gated_write::flush_all_databases;
 use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;
 use super::monitor::is_immediate_in_multi;
@@ -30,6 +32,8 @@ pub struct ResolvedCommand {
     spec: Result<&'static Spec, Error>,
     /// The hash of the key whose bucket was prefetched.
     hash: Option<Hash64>,
+    /// See [`Request::slot`].
+    slot: Option<u16>,
 }
 
 impl ResolvedCommand {
@@ -38,6 +42,7 @@ impl ResolvedCommand {
         ResolvedCommand {
             spec: Ok(spec),
             hash: None,
+            slot: None,
         }
     }
 }
@@ -55,19 +60,18 @@ impl Engine {
     #[inline]
     pub fn resolve(&self, client: &Client, args: Args<'_>) -> ResolvedCommand {
         let spec = resolve(args);
-        let is_local = |shard: &Shard| {
-            shard.shards() == 1 || shard_of(slot_of(args.get(1)), shard.shards()) == shard.id()
-        };
-        let hash = match (&spec, &self.shard) {
-            (Ok(spec), Some(shard))
-                if spec.route == Route::Read && spec.is_single_key() && is_local(shard) =>
-            {
+        let (mut hash, mut slot) = (None, None);
+        if let (Ok(spec), Some(shard)) = (&spec, &self.shard)
+            && spec.route == Route::Read
+            && spec.is_single_key()
+        {
+            slot = (shard.shards() > 1).then(|| slot_of(args.get(1)));
+            if slot.is_none_or(|slot| shard_of(slot, shard.shards()) == shard.id()) {
                 let db = shard.keyspace().db(client.session.db as usize);
-                Some(db.prefetch_bucket(args.get(1)))
+                hash = Some(db.prefetch_bucket(args.get(1)));
             }
-            _ => None,
-        };
-        ResolvedCommand { spec, hash }
+        }
+        ResolvedCommand { spec, hash, slot }
     }
 
     /// Prefetches the key's entry in the hash table bucket that [`Engine::resolve`] prefetched.
@@ -104,6 +108,9 @@ impl Engine {
             true => self.handle_monitored(client, id, resolved, args),
         };
         if started.is_some() || flow == Flow::Retry || client.postponed_since.is_some() {
+            if flow != Flow::Retry && client.awaits_revocation_lock {
+                super::revocation::on_dispatched(self, client, id);
+            }
             sample_request(
                 &mut self.metrics.request_latencies,
                 client,
@@ -122,6 +129,20 @@ impl Engine {
             self.record_rejection(resolved, args);
         }
         flow
+    }
+
+    /// Admits a command without running it.
+    ///
+    /// # Errors
+    /// The command must wait, or the client has got its refusal as a reply.
+    pub fn admit_only(&mut self, client: &mut Client, args: Args<'_>) -> Result<(), Flow> {
+        let spec = resolve(args);
+        let Err(flow) = self.admit(client, &spec, args) else {
+            return Ok(());
+        };
+        let latencies = &mut self.metrics.request_latencies;
+        sample_request(latencies, client, (spec.ok(), args), None, flow);
+        Err(flow)
     }
 
     /// Counts a request that got an error without running.
@@ -189,12 +210,18 @@ impl Engine {
         let spec = match self.admit(client, &resolved.spec, args) {
             Ok(spec) => spec,
             Err(flow) => {
+                if flow == Flow::Continue && ends_transaction(client, &resolved.spec, args) {
+                    client.session.discard_refused_transaction();
+                }
                 clear_caching_override(client, None, flow);
                 return flow;
             }
         };
         client.session.last_command = spec.name;
-        let request = Request { id, spec, args };
+        let request = Request {
+            slot: resolved.slot,
+            ..Request::new(id, spec, args)
+        };
         if client.session.allows_fast_path() {
             return self.queue_or_route(client, request);
         }
@@ -290,13 +317,10 @@ impl Engine {
             Route::Read => self.read(client, request),
             Route::Write => self.write(client, request, durability),
             Route::ReadAll(_) => self.read_multi_shard(client, request),
-            Route::WriteAll(_) => {
-                let flow = self.write(client, request, durability);
-                if flow != Flow::Retry && self.eventual.is_enabled() && spec.name == "flushall" {
-                    self.eventual().flush_all();
-                }
-                flow
+            Route::WriteAll(_) if self.eventual.is_enabled() && spec.name == "flushall" => {
+                flush_all_databases(self, client, request, durability)
             }
+            Route::WriteAll(_) => self.write(client, request, durability),
             Route::Session => {
                 // `EXEC` counts as quick, because it only submits the queued commands.
                 let is_quick = self.outbox.costs.is_known_to_be_fast(spec, args)
@@ -327,9 +351,7 @@ impl Engine {
         client: &mut Client,
         error: impl Into<Failure>,
     ) -> Flow {
-        if let Some(transaction) = &mut client.session.transaction {
-            transaction.has_queue_error = true;
-        }
+        client.session.fail_transaction();
         client.reply_error(error);
         Flow::Continue
     }
@@ -337,7 +359,7 @@ impl Engine {
     /// Reports the cost of a command that ran on this core.
     #[inline]
     pub(super) fn record_cost(&mut self, client: &Client, request: Request<'_>, cost: CommandCost) {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if self.outbox.costs.is_notable(args, cost) {
             // Through a message to this core, the entry is added only after the command has read or reset the log.
             let sender =
@@ -352,14 +374,14 @@ impl Engine {
 
     /// Determines which shard owns a command's keys.
     #[inline]
-    pub(super) fn shard_target(&self, spec: &Spec, args: Args<'_>) -> ShardTarget {
+    pub(super) fn shard_target(&self, request: Request<'_>) -> ShardTarget {
         let shards = self.layout.shards;
         if shards == 1 {
             // The slot is stored in the Raft log entry only to save other nodes from hashing the key. With one shard,
             // this node would hash the key only for that purpose, so store no slot.
             return ShardTarget::One(mutation::NO_SINGLE_SLOT, 0);
         }
-        match single_slot(&self.catalog, spec, args) {
+        match (request.slot).or_else(|| single_slot(&self.catalog, request.spec, request.args)) {
             Some(slot) => ShardTarget::One(slot, shard_of(slot, shards)),
             None => ShardTarget::Many,
         }
@@ -421,6 +443,10 @@ impl Engine {
         Flow::Continue
     }
 
+    pub fn is_eventual_database(&self, db: u8) -> bool {
+        self.eventual.is_eventually_consistent(db)
+    }
+
     /// Runs a command on the connection's selected database, which is eventually consistent.
     #[inline(never)]
     fn run_on_eventually_consistent_db(
@@ -430,22 +456,63 @@ impl Engine {
     ) -> Flow {
         let Request { spec, args, .. } = request;
         self.last_log_independent_work_ms = self.now_ms;
-        if let Some(error) = self.eventual.admission_error(spec, args) {
+        if let Some(error) = ignored_level_error(client, spec) {
             return self.refuse(client, error);
+        }
+        if let Some(error) = self.eventual.admission_error(spec, args) {
+            // A removed member gets no changes, so it counts as loading.
+            return match self.status.degraded.is_removed {
+                true => self.refuse(client, self.refusal_error(Unavailable::NoLeader)),
+                false => self.refuse(client, error),
+            };
         }
         if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
         {
             self.cache_script(spec, args);
         }
         let flow = self.eventual().execute(client, request);
+        client.session.is_last_write_eventual |= flow.is_ok() && spec.writes();
         flow.unwrap_or_else(|error| self.refuse(client, error))
     }
+}
+
+/// Whether a request is the `EXEC` of an open transaction, even one with too many arguments.
+#[cold]
+pub(super) fn ends_transaction(
+    client: &Client,
+    resolved: &Result<&Spec, Error>,
+    args: Args<'_>,
+) -> bool {
+    let spec = resolved
+        .as_ref()
+        .ok()
+        .copied()
+        .or_else(|| by_name(args.get(0)));
+    client.session.transaction.is_some() && spec.is_some_and(|spec| spec.name == "exec")
 }
 
 /// Whether a command bypasses the Raft log if the selected database is eventually consistent.
 #[inline]
 pub(super) fn runs_on_eventually_consistent_db(spec: &Spec) -> bool {
     spec.route != Route::Session && !is_db_independent(spec)
+}
+
+/// The error for a command on an eventual database that would ignore a [strict](Client::has_strict_levels) level.
+#[inline]
+pub(super) fn ignored_level_error(client: &Client, spec: &Spec) -> Option<Error> {
+    if !client.has_strict_levels {
+        return None;
+    }
+    let session = &client.session;
+    if spec.writes() && session.durability.is_some() {
+        return Some(DURABILITY_UNSUPPORTED);
+    }
+    // A script counts as a write, but may only read.
+    let may_read = !spec.writes() || spec.group == Group::Scripting;
+    let is_strong = session
+        .consistency
+        .is_some_and(|level| level != Consistency::Stale);
+    (may_read && is_strong).then_some(CONSISTENCY_UNSUPPORTED)
 }
 
 /// The error for a command that a subscriber, monitor or replica connection may not send.

@@ -2,7 +2,6 @@
 //! state. This file supplies the node services that they need: error statistics, the Raft log, and scatter-gather
 //! requests to other cores.
 
-use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::features::pubsub::{CountsQuery, SubscriptionKind, may_match_keyspace_notifications};
 use crate::features::tracking::set_caching_override;
@@ -79,8 +78,8 @@ fn subscribe(
     request: Request<'_>,
     kind: SubscriptionKind,
 ) -> Flow {
-    if engine.is_quarantined() {
-        return engine.refuse(client, Unavailable::Diverged);
+    if let Some(refusal) = engine.waiting_refusal() {
+        return engine.refuse(client, refusal);
     }
     let mut names = request.args.iter_from(1);
     if client.is_idle()
@@ -163,7 +162,7 @@ fn tracking(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
 
 /// `SYNC`, `PSYNC id offset`
 fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    let Request { id, spec, args } = request;
+    let Request { id, spec, args, .. } = request;
     if !client.is_idle() {
         return Flow::Retry;
     }

@@ -97,8 +97,16 @@ fn node_fields(engine: &Engine, raft: &RaftCore) -> Fields {
         .map_or(Vec::new(), |groups| groups.resolver.silent_lock_holders());
     let console_url = console_url(&engine.config, cluster.map(|cluster| &cluster.address));
     let stalled_steps = raft.stalled_steps().into_iter();
+    let loading_percent = engine.eventual.loading_percent();
+    // Without a catalog, the node does not know whether it has eventual databases to load.
+    let has_data =
+        !engine.is_loading() && engine.catalog.is_initialized() && loading_percent.is_none();
     let mut fields: Fields = [
-        ("ready", flag(is_ready && !engine.is_loading())),
+        ("ready", flag(is_ready && has_data)),
+        (
+            "eventual_loaded_percent",
+            loading_percent.unwrap_or(100).to_string(),
+        ),
         (
             "bootstrapping",
             flag(raft.group.is_leader() && !engine.catalog.is_initialized()),

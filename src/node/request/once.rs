@@ -45,6 +45,9 @@ pub(super) fn run_once(
     if let Some(error) = engine.check_access(client, spec, args) {
         return engine.deny_access(client, error);
     }
+    if let Err(flow) = super::deployment::check_deployment(engine, client, spec) {
+        return flow;
+    }
     let checked = check_once(engine, client, once).and_then(|()| {
         engine.version_error(spec).map_or(Ok(()), Err)?;
         once.check_command(spec, args)?;
@@ -75,7 +78,7 @@ pub(super) fn run_once(
     if let Err(flow) = engine.admit_slow_path(client, &ONCE_SPEC, wrapped.args()) {
         return flow;
     }
-    if is_local && !reserve_memory(engine, client, Request { id, spec, args }) {
+    if is_local && !reserve_memory(engine, client, Request::new(id, spec, args)) {
         return Flow::Retry;
     }
     let submission = Submission {
@@ -125,7 +128,8 @@ fn check_once(engine: &mut Engine, client: &Client, once: Once<'_>) -> Result<()
 }
 
 pub(super) fn sender(client: &Client, is_single_command: bool) -> OnceSender<'_> {
-    let user = client.session.login.user();
+    let login = &client.session.login;
+    let user = login.user().filter(|_| !login.is_internal());
     OnceSender {
         user: user.map_or(&[], |user| user.name()),
         protocol: client.session.protocol,

@@ -67,12 +67,20 @@ pub(super) fn spawn_cluster_request(
                 timeout_ms,
                 pauses_all,
             } => CoreResponse::from_result(clients.pause(timeout_ms, pauses_all).await),
+            ClusterRequest::LockRevocations(token) => {
+                let answer = clients
+                    .ask_first_leader(&NodeQuery::LockRevocations(token))
+                    .await;
+                answer.map_or(CoreResponse::Unchanged, |answer| {
+                    CoreResponse::Count(answer.count as usize)
+                })
+            }
             ClusterRequest::Unpause => CoreResponse::from_result(clients.unpause().await),
         });
     });
 }
 
-/// On the Raft core: passes a task's query to all cores.
+/// On the Raft core: passes a task's query to the cores that it concerns.
 pub(in crate::node) fn ask_cores(
     engine: &mut Engine,
     query: CoreQuery,
@@ -86,9 +94,16 @@ pub(in crate::node) fn ask_cores(
         CoreQuery::AdoptCatalog => CoreRequest::AdoptCatalog,
         CoreQuery::Drain => CoreRequest::Drain,
         CoreQuery::StopPipelining => CoreRequest::StopPipelining,
+        CoreQuery::LockRevocations(token) => CoreRequest::LockRevocations(token),
+        CoreQuery::HoldScripts(hold) => CoreRequest::HoldScripts(hold),
+        CoreQuery::UnlockRevocations(token) => CoreRequest::UnlockRevocations(token),
         CoreQuery::Invalidate(batch) => CoreRequest::Invalidate(batch),
     };
-    let requests = to_each_core(0..engine.layout.cores, request);
+    let cores = match request {
+        CoreRequest::LockRevocations(_) => engine.core..engine.core + 1,
+        _ => 0..engine.layout.cores,
+    };
+    let requests = to_each_core(cores, request);
     let (mailbox, then) = (&mut engine.outbox.mailbox, Continuation::Answer(answer));
     (engine.scatter_gather).scatter(mailbox, (INTERNAL_CLIENT, 0), then, requests);
 }

@@ -37,7 +37,7 @@ impl Engine {
 
     #[inline(never)]
     fn read_script(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if !self.count_subscribers(client, id, Scripts::Single(spec, args)) {
             return Flow::Retry;
         }
@@ -53,7 +53,7 @@ impl Engine {
     #[inline]
     fn route_read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
-        let ShardTarget::One(slot, shard) = self.shard_target(spec, args) else {
+        let ShardTarget::One(slot, shard) = self.shard_target(request) else {
             return self.read_multi_shard(client, request);
         };
         let Some(path) = self.direct_path(client, spec) else {
@@ -145,7 +145,7 @@ impl Engine {
     /// Runs a read directly on this core's shard, which must not be involved in a multi-shard command.
     #[inline]
     fn read_local(&mut self, client: &mut Client, request: Request<'_>, path: CallerPath) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let (now_ms, notifies_misses) = (self.now_ms, self.notifies_misses());
         let Some(local) = &mut self.shard else {
             return Flow::Continue;
@@ -207,7 +207,7 @@ impl Engine {
         (slot, shard): (u16, usize),
         (path, is_kept): (CallerPath, bool),
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let (core, now_ms) = (self.layout.core_of(shard), self.now_ms);
         let local = self.shard.as_mut().filter(|_| core == self.core);
         if local
@@ -300,7 +300,7 @@ impl Engine {
 
     /// Queues a read in log order, where it waits for its connection's earlier writes or for a read index.
     fn read_in_log_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         // A direct read in flight could run after this one, and see a later state.
         if !self.has_capacity()
             || client.has_remote_request_in_flight()
@@ -314,7 +314,7 @@ impl Engine {
 
     /// Dispatches a read of several shards, which runs at one position in log order.
     pub(super) fn read_multi_shard(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if !self.has_capacity()
             || client.has_remote_request_in_flight()
             || !client.read_window.has_capacity()
@@ -350,7 +350,7 @@ impl Engine {
 
     /// Runs a read on this node's shards as they are, whatever the connection's consistency level.
     pub(super) fn read_own_data(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if !self.has_capacity()
             || client.has_ordered_request_in_flight()
             || client.has_remote_request_in_flight()

@@ -26,7 +26,7 @@ use super::health::spawn_survey;
 use super::peer_clients::spawn_cluster_request;
 use super::user_lease::spawn_settlement;
 use super::waiting::run_unblock;
-use super::{save, scope, script, sentinel};
+use super::{revocation, save, scope, script, sentinel};
 
 impl Engine {
     /// On the Raft core: whether the node is catching up after its start, or has not applied the cluster's initial
@@ -39,6 +39,10 @@ impl Engine {
 
     pub fn is_quarantined(&self) -> bool {
         self.status.degraded.is_quarantined
+    }
+
+    pub fn is_removed_member(&self) -> bool {
+        self.status.degraded.is_removed
     }
 
     /// Logs in the clients whose certificate names a user, but which have sent nothing yet, so that filters find them.
@@ -137,6 +141,16 @@ impl Engine {
                 return start_wait(self, requester, Awaited::Writes(all_busy_clients(clients)));
             }
             CoreRequest::StopPipelining => return stop_pipelining(self, requester, clients),
+            CoreRequest::LockRevocations(token) => {
+                return start_wait(self, requester, Awaited::RevocationLock(token));
+            }
+            CoreRequest::HoldScripts(hold) => {
+                return revocation::hold_scripts(self, requester, hold, clients);
+            }
+            CoreRequest::UnlockRevocations(token) => {
+                revocation::unlock(self, token);
+                CoreResponse::Done(Ok(()))
+            }
             CoreRequest::Invalidate(batch) => {
                 CoreResponse::Undelivered(self.outbox.tracking.deliver_from_peer(&batch, clients))
             }

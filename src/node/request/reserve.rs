@@ -25,7 +25,7 @@ pub(super) fn reserve_memory(
 fn reserve_for_command(
     engine: &mut Engine,
     client: &mut Client,
-    Request { id, spec, args }: Request<'_>,
+    Request { id, spec, args, .. }: Request<'_>,
 ) -> bool {
     let mut demand = Demand::default();
     let command = (spec, client.session.db, args);

@@ -35,7 +35,7 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if spec.group == Group::Scripting && must_look_up_script(self, client, id, spec, args) {
             return Flow::Retry;
         }
@@ -135,7 +135,7 @@ impl Engine {
         target: Placement,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if can_run_as_parts(spec, target)
             && (target == Placement::CrossSlot || spec.blocks(args))
             && has_cluster_scope(self, client)
@@ -172,7 +172,7 @@ impl Engine {
         match by_id(command).filter(|_| self.outbox.routing.slots.is_some()) {
             Some(spec) => self.forward(
                 client,
-                Request { id, spec, args },
+                Request::new(id, spec, args),
                 Placement::FirstGroup,
                 (true, durability),
             ),
@@ -194,9 +194,9 @@ impl Engine {
         client: &mut Client,
         request: Request<'_>,
         target: Placement,
-        (writes, durability): (bool, Option<Durability>),
+        (mut writes, durability): (bool, Option<Durability>),
     ) {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let level = self.write_durability(spec.id, durability);
         let mut caller = Caller {
             is_read: !writes,
@@ -212,6 +212,7 @@ impl Engine {
                 match target {
                     Placement::Slot(slot) => self.send_scripts(client, caller, (spec, args), slot),
                     Placement::SeveralSlots if has_script(spec, args) => {
+                        let queued_count = self.outbox.routing.forwards.len();
                         for slot in self
                             .outbox
                             .routing
@@ -219,6 +220,9 @@ impl Engine {
                         {
                             self.send_scripts(client, caller, (spec, args), slot);
                         }
+                        // The coordinator's reads would overtake the scripts.
+                        writes |= self.outbox.routing.forwards.len() > queued_count;
+                        caller.is_read = !writes;
                     }
                     _ => {}
                 }
@@ -282,7 +286,7 @@ impl Engine {
         });
     }
 
-    /// Sends the bodies of remembered scripts to the target group, ahead of an `EVALSHA` that refers to them.
+    /// Sends the bodies of remembered scripts to the target group, ahead of a command that refers to them.
     fn send_scripts(
         &mut self,
         client: &mut Client,
@@ -294,9 +298,16 @@ impl Engine {
         // after a power loss.
         let level = self.keyspace_write_durability(client.session.durability);
         let routing = &mut self.outbox.routing;
-        for_each_script(spec, args, &mut |name, sha| {
-            let sha = Sha::parse(sha).filter(|_| name.starts_with("evalsha"));
-            let Some(body) = sha.and_then(|sha| routing.script_to_send(&self.catalog, sha, slot))
+        for_each_script(spec, args, &mut |name, script| {
+            let is_query = name == "script|exists";
+            let sha = match name {
+                // As a read it caches nothing there, and its reply may precede the write to the local group.
+                "eval_ro" => Some(Sha::from_body(script))
+                    .filter(|sha| self.catalog.script(sha.as_bytes()).is_none()),
+                _ => Sha::parse(script).filter(|_| is_query || name.starts_with("evalsha")),
+            };
+            let Some(body) =
+                sha.and_then(|sha| routing.script_to_send(&self.catalog, sha, slot, is_query))
             else {
                 return;
             };
@@ -371,7 +382,7 @@ fn has_script(spec: &Spec, args: Args<'_>) -> bool {
 }
 
 /// Calls `each` with the name and the first argument of a command that runs a script, or of each such command in a
-/// transaction.
+/// transaction. `SCRIPT EXISTS` counts once for each SHA-1.
 fn for_each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8])) {
     if let Some(transaction) = transaction_args(spec, args) {
         let mut spans = Vec::new();
@@ -380,6 +391,8 @@ fn for_each_script(spec: &Spec, args: Args<'_>, each: &mut dyn FnMut(&str, &[u8]
                 for_each_script(spec, args, each);
             }
         }
+    } else if spec.group == Group::Scripting && spec.name == "script|exists" {
+        args.iter_from(2).for_each(|sha| each(spec.name, sha));
     } else if spec.group == Group::Scripting && matches!(spec.route, Route::Read | Route::Write) {
         each(spec.name, args.try_get(1).unwrap_or_default());
     }

@@ -83,7 +83,7 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         let may_be_provisional = self.catalog.supports(Feature::ProvisionalScripts)
             && client.session.reply_mode == ReplyMode::On
             && client.session.transaction.is_none()
@@ -145,7 +145,7 @@ impl Engine {
             let seq = client.next_reply_seq();
             client.script.is_encoding = is_provisional;
             let flow =
-                self.route_by_placement(client, Request { id, spec, args }, script.durability);
+                self.route_by_placement(client, Request::new(id, spec, args), script.durability);
             client.script.is_encoding = false;
             if flow == Flow::Retry {
                 client.script.keep(script, None);

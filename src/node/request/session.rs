@@ -89,19 +89,13 @@ fn run_with_overrides(engine: &mut Engine, client: &mut Client, request: Request
     }
     let consistency = client.session.consistency;
     client.session.consistency = levels.consistency.or(consistency);
+    let had_strict_levels = client.has_strict_levels;
+    client.has_strict_levels |= levels.consistency.is_some();
     let flow = match engine.admit(client, &resolve(inner), inner) {
-        Ok(spec) => engine.route(
-            client,
-            Request {
-                id,
-                spec,
-                args: inner,
-            },
-            durability,
-        ),
+        Ok(spec) => engine.route(client, Request::new(id, spec, inner), durability),
         Err(flow) => flow,
     };
-    client.session.consistency = consistency;
+    (client.session.consistency, client.has_strict_levels) = (consistency, had_strict_levels);
     flow
 }
 

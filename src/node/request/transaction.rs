@@ -15,7 +15,7 @@
 //!
 //! Inside a transaction, `WITH` can wrap only the `EXEC`: its options apply to all of the queued commands.
 
-use crate::base::config::Durability;
+use crate::base::config::{Consistency, Durability};
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
 use crate::catalog::Feature;
@@ -23,11 +23,13 @@ use crate::client::{Client, Flow, Request, encode_client_command, reply_now};
 use crate::command::session::parse_database;
 use crate::command::session::{ExecPhase, Transaction, WatchedKey};
 use crate::command::{
-    EXEC_SPEC, Flags, KEY_VERSION_ID, ONCE_SPEC, Route, Spec, WithOptions, by_id,
-    decode_queued_command, encode_watched_keys, eventual_db_error, is_replicaof_command, mutation,
-    parse_with_prefix, placement_in_transaction, resolve,
+    EXEC_SPEC, Flags, KEY_VERSION_ID, NESTED_FLUSHALL_UNSUPPORTED, ONCE_SPEC, Route, Spec,
+    WithOptions, by_id, decode_queued_command, encode_watched_keys, eventual_db_error,
+    is_replicaof_command, mutation, parse_with_prefix, placement_in_transaction, resolve,
 };
-use crate::features::eventual::{DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED};
+use crate::features::eventual::{
+    CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED,
+};
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{
     Args, CommandCost, Error, Failure, OwnedArgs, Reply, parse_first_line, reply_len,
@@ -37,10 +39,11 @@ use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
 use crate::shard::ForwardedCommand;
 use crate::shard::connection_order::RequestOrder;
 
-use super::dispatch::runs_on_eventually_consistent_db;
+use super::dispatch::{ignored_level_error, runs_on_eventually_consistent_db};
 use super::handlers::{SessionHandlers, session_handler};
 use super::once::check_transaction_once;
 use super::reserve::reserve_memory_for_transaction;
+use super::revocation::must_transaction_await_lock;
 use super::routing::refusal_of_earlier_write;
 use super::routing::script_lookup::must_look_up_queued_scripts;
 use super::scope::{is_cluster_scope, multi_shard_header_slot};
@@ -152,7 +155,13 @@ pub(super) const EXEC_WITHOUT_MULTI: Error = Error::from_static("ERR EXEC withou
 fn exec_with_options(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let (options, inner) = match parse_with_prefix(request.args) {
         Ok((options, index)) => (options, request.args.skip(index)),
-        Err(error) => return engine.refuse(client, error),
+        Err(error) => {
+            let flow = engine.refuse(client, error);
+            if request.args.is(request.args.len() - 1, "exec") {
+                client.session.discard_refused_transaction();
+            }
+            return flow;
+        }
     };
     let resolved = resolve(inner);
     if !resolved.as_ref().is_ok_and(|spec| spec.name == "exec") {
@@ -167,6 +176,10 @@ fn exec_with_options(engine: &mut Engine, client: &mut Client, request: Request<
     client.session.consistency = consistency;
     match admitted {
         Ok(_) => engine.exec(client, request.id, options),
+        Err(Flow::Continue) => {
+            client.session.discard_refused_transaction();
+            Flow::Continue
+        }
         Err(flow) => flow,
     }
 }
@@ -195,13 +208,17 @@ impl Engine {
         if is_forbidden || is_replicaof_command(spec) {
             return self.refuse(client, NOT_ALLOWED);
         }
+        if self.eventual.is_enabled() && spec.name == "flushall" {
+            return self.refuse(client, NESTED_FLUSHALL_UNSUPPORTED);
+        }
         let Some(transaction) = &client.session.transaction else {
             return Flow::Continue;
         };
         let is_unlogged = self.is_unlogged(spec, transaction.db);
         if is_unlogged
             && spec.route != Route::Session
-            && let Some(error) = eventual_db_error(spec, args)
+            && let Some(error) =
+                eventual_db_error(spec, args).or_else(|| ignored_level_error(client, spec))
         {
             return self.refuse(client, error);
         }
@@ -237,12 +254,16 @@ impl Engine {
         }
         transaction.queued_bytes += queued.len();
         transaction.has_writes |= spec.writes();
+        transaction.has_flushall |= spec.name == "flushall";
         transaction.is_pausable |= is_pausable;
         transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
         transaction.has_session_commands |= is_unlogged && !spec.is_publish_command();
         transaction.has_key_commands |= !is_unlogged;
         transaction.has_messages |= spec.is_publish_command();
         transaction.placement = transaction.placement.combine_independent(target);
+        if client.session.login.is_internal() {
+            (transaction.internal_positions).push(transaction.queued_commands.len());
+        }
         transaction.queued_commands.push_back(queued);
         self.outbox.routing.record_if_keyspace_wide(
             spec,
@@ -303,8 +324,10 @@ impl Engine {
         let has_unlogged = transaction.has_session_commands
             || transaction.has_messages && !transaction.logs_messages
             || self.eventual.is_enabled() && has_eventual();
-        if has_unlogged && !client.is_idle() {
-            // The key commands' reply is intercepted to build EXEC's array, so no other reply may be pending.
+        // The key commands' reply is intercepted to build EXEC's array, so no other reply may be pending.
+        if has_unlogged
+            && (!client.is_idle() || must_transaction_await_lock(self, client, id, &transaction))
+        {
             client.session.transaction = Some(transaction);
             return Flow::Retry;
         }
@@ -334,7 +357,8 @@ impl Engine {
     /// Checks the queued commands against the user's current rules, and shows them to monitors unless the early
     /// commands have done so.
     fn start_queued_commands(&mut self, client: &Client, transaction: &mut Transaction) {
-        if !client.session.login.is_unrestricted() {
+        // The login does not tell, because HTTP sends `EXEC` itself without ACL checks.
+        if (client.session.login.user()).is_some_and(|user| !user.is_unrestricted()) {
             self.recheck_acl_of_queued_commands(client, transaction);
         }
         if self.outbox.monitors.is_active && transaction.early_replies.is_empty() {
@@ -451,9 +475,20 @@ impl Engine {
         {
             return Some(discarded(error.into_error()));
         }
-        if options.durability.is_some() && self.eventual.is_eventually_consistent(client.session.db)
-        {
-            return Some(discarded(DURABILITY_UNSUPPORTED));
+        // A database may have become eventual since the command was queued.
+        if self.eventual.is_enabled() && transaction.has_flushall {
+            return Some(discarded(NESTED_FLUSHALL_UNSUPPORTED));
+        }
+        if self.eventual.is_eventually_consistent(client.session.db) {
+            if options.durability.is_some() {
+                return Some(discarded(DURABILITY_UNSUPPORTED));
+            }
+            if options
+                .consistency
+                .is_some_and(|level| level != Consistency::Stale)
+            {
+                return Some(discarded(CONSISTENCY_UNSUPPORTED));
+            }
         }
         if !self.runs_in_local_group(target) {
             return self.routing_error(client, target);
@@ -515,7 +550,7 @@ impl Engine {
             if !is_local {
                 return self.forward(
                     client,
-                    Request { id, spec, args },
+                    Request::new(id, spec, args),
                     target,
                     (writes, durability),
                 );
@@ -584,7 +619,7 @@ impl Engine {
                 _ if client.is_full() || client.out.len() > written_max => Flow::Retry,
                 (_, Some((spec, _, args))) => {
                     let durability = client.session.durability;
-                    self.route(client, Request { id, spec, args }, durability)
+                    self.route(client, Request::new(id, spec, args), durability)
                 }
                 _ => {
                     let length = reply_len(&replies[offset..]).unwrap_or(replies.len() - offset);

@@ -234,7 +234,7 @@ pub(super) fn run_early_commands(engine: &mut Engine, client: &mut Client, id: u
         transaction.phase = ExecPhase::KeyCommandsInFlight;
         let selected = std::mem::replace(&mut client.session.db, db);
         let (output_len, durability) = (client.out.len(), client.session.durability);
-        let flow = engine.route(client, Request { id, spec, args }, durability);
+        let flow = engine.route(client, Request::new(id, spec, args), durability);
         client.session.db = selected;
         if flow != Flow::Retry {
             keep_reply_for_exec(client, output_len);

@@ -20,7 +20,7 @@ use crate::command::{
 };
 use crate::data::acl::{Selector, User, Users};
 use crate::net::resp::Args;
-use crate::node::core::engine::{Engine, PendingUserChange};
+use crate::node::core::engine::{AfterWrite, Engine};
 use crate::node::core::scatter_gather::{
     ClusterRequest, Continuation, CoreRequest, CoreResponse, Gather,
 };
@@ -29,6 +29,8 @@ use crate::node::raft_core::RaftCore;
 use crate::rt;
 
 use super::dispatch::runs_on_eventually_consistent_db;
+use super::gated_write::gate_next_write;
+use super::revocation::are_scripts_held;
 use super::scope::has_cluster_scope;
 
 /// Part of admission. A blocking command passes at the timeout, and waits on as a blocked client.
@@ -107,7 +109,7 @@ fn judge_by_user_lease(engine: &Engine, client: &mut Client, need: LeaseNeed) ->
         .judge(need, waited_ms(client), client.backlog.is_overdue())
 }
 
-fn waited_ms(client: &Client) -> u64 {
+pub(super) fn waited_ms(client: &Client) -> u64 {
     let waited = client.postponed_since.map(|since| since.elapsed());
     waited.unwrap_or_default().as_millis() as u64
 }
@@ -134,11 +136,16 @@ pub(super) fn must_await_settlement(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> bool {
-    if !unlikely(!engine.admission.former_users.is_empty()) {
+    let is_held = are_scripts_held(engine, client);
+    if !unlikely(is_held || !engine.admission.former_users.is_empty()) {
         return false;
     }
     // The commands within a script or a transaction are checked later, so any change of the rules may concern them.
     let has_commands = spec.group == Group::Scripting || spec.name == "exec";
+    if is_held && has_commands && may_postpone(client) {
+        client.is_postponed = true;
+        return true;
+    }
     postpone_if_disputed(engine, client, |users, login| {
         let user = user_of(users, login)?;
         let is_permitted = match login.needs_auth(user) && login.certified_user(users).is_none() {
@@ -170,14 +177,10 @@ pub(super) fn postpone_if_disputed<V: PartialEq>(
     if rt::sim::has_bug(rt::sim::Bug::ApplyUnsettledUsers) {
         return false;
     }
-    let session = &client.session;
-    // The timeout keeps a series of changes from starving the request.
-    if session.login.is_internal()
-        || session.is_exec_in_progress()
-        || waited_ms(client) >= FORMER_USERS_MS
-    {
+    if !may_postpone(client) {
         return false;
     }
+    let session = &client.session;
     let current = verdict(&engine.users, &session.login);
     let differs = |former| verdict(former, &session.login) != current;
     let is_disputed = engine.admission.former_users.iter().any(differs);
@@ -186,6 +189,13 @@ pub(super) fn postpone_if_disputed<V: PartialEq>(
         settle_former_users(engine);
     }
     is_disputed
+}
+
+/// The timeout keeps a series of changes from starving a request.
+fn may_postpone(client: &Client) -> bool {
+    !client.session.login.is_internal()
+        && !client.session.is_exec_in_progress()
+        && waited_ms(client) < FORMER_USERS_MS
 }
 
 /// Called when the core has replaced the `former` users, before it updates its clients.
@@ -240,37 +250,20 @@ pub(super) fn hold_reply_until_settled(
     if rt::sim::has_bug(rt::sim::Bug::SkipUserSettlement) {
         return;
     }
-    if is_of_users || engine.has_other_nodes() {
-        let gate = client.reserve_remote_reply();
-        let change = PendingUserChange {
-            id,
-            gate,
-            is_of_users,
-        };
-        engine.deferred.user_changes.push(change);
+    if is_of_users {
+        gate_next_write(engine, client, id, AfterWrite::SettleUsers);
+    } else if engine.has_other_nodes() {
+        gate_next_write(engine, client, id, AfterWrite::CatchUpNodes);
     }
 }
 
-/// Has the changes of the users settled whose writes have succeeded.
-#[cold]
-pub(in crate::node) fn settle_user_changes(engine: &mut Engine, clients: &mut impl Clients) {
-    for change in std::mem::take(&mut engine.deferred.user_changes) {
-        let PendingUserChange { id, gate, .. } = change;
-        let Some(client) = clients.client(id) else {
-            continue;
-        };
-        match client.has_succeeded(gate.wrapping_add(1)) {
-            None => engine.deferred.user_changes.push(change),
-            Some(false) => client.complete(gate, false, &mut |_| {}),
-            Some(true) => {
-                let request = match change.is_of_users {
-                    true => settlement_request(engine),
-                    false => CoreRequest::AllNodes(ClusterRequest::CatchUp),
-                };
-                ask_raft_core(engine, (id, gate), Continuation::UsersSettled, request);
-            }
-        }
-    }
+/// Waits until a committed change of the users, or else of settings, is in effect. Then fills the reply slot `gate`.
+pub(super) fn settle_change(engine: &mut Engine, gate: (u64, u32), is_of_users: bool) {
+    let request = match is_of_users {
+        true => settlement_request(engine),
+        false => CoreRequest::AllNodes(ClusterRequest::CatchUp),
+    };
+    ask_raft_core(engine, gate, Continuation::UsersSettled, request);
 }
 
 pub(super) fn spawn_settlement(raft: &RaftCore, respond: impl FnOnce(CoreResponse) + 'static) {

@@ -10,6 +10,7 @@ use crate::base::hint::unlikely;
 use crate::base::limits::WAIT_LONG_POLL_MS;
 use crate::client::{Client, Clients, Flow, Request};
 use crate::command::parse_timeout_ms;
+use crate::features::eventual::WAIT_UNSUPPORTED;
 use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::{Engine, PendingUnblock};
@@ -68,6 +69,9 @@ fn wait_for_acks(
     timeout_ms: u64,
     on_disk: bool,
 ) -> Flow {
+    if client.session.is_last_write_eventual {
+        return engine.refuse(client, WAIT_UNSUPPORTED);
+    }
     let deadline_ms = match client.session.is_exec_in_progress() {
         true => 0,
         false => wait_deadline_ms(clock::monotonic_ms(), timeout_ms).unwrap_or(u64::MAX),

@@ -32,11 +32,11 @@ impl Engine {
         request: Request<'_>,
         durability: Option<Durability>,
     ) -> Flow {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if !self.writes.has_capacity_for_client_write() || client.has_remote_request_in_flight() {
             return Flow::Retry;
         }
-        let slot = match self.shard_target(spec, args) {
+        let slot = match self.shard_target(request) {
             _ if matches!(spec.route, Route::WriteAll(_)) => {
                 multi_shard_header_slot(self, client, spec)
             }
@@ -93,7 +93,7 @@ impl Engine {
         slot: u16,
         durability: Option<Durability>,
     ) {
-        let Request { id, spec, args } = request;
+        let Request { id, spec, args, .. } = request;
         if let Some((caller, sync)) = self.reserve_write(client, id, spec.id, args, durability) {
             let (pops, catalog) = (&mut self.outbox.pops, &self.catalog);
             self.writes.push(caller, sync, |commands| {
@@ -126,6 +126,7 @@ impl Engine {
             return None;
         };
         client.last_write_batch = self.writes.batch_number();
+        client.session.is_last_write_eventual = false;
         let seq = match needs_all_voters {
             true => client.reserve_reply_held_for_all_voters(),
             false => client.reserve_ordered_reply(),

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 
+use crate::base::error::Fatal;
 use crate::base::layout::Layout;
 use crate::base::limits::{ARCHIVE_BLOCK_BYTES, RESTORE_QUEUE_BLOCKS};
 use crate::base::metrics::Timing;
@@ -91,7 +92,11 @@ impl Replay {
             let run = move || {
                 let mut shard = Shard::new(id, shards, hash_seed);
                 let result = catch_unwind(AssertUnwindSafe(|| host.run(&mut shard, &inputs)));
-                if let Err(reason) = result.unwrap_or_else(|_| Err(PANIC_ERROR.into())) {
+                let result = result.unwrap_or_else(|panic| match panic.downcast::<Fatal>() {
+                    Ok(fatal) => Err(fatal.to_string()),
+                    Err(_) => Err(PANIC_ERROR.into()),
+                });
+                if let Err(reason) = result {
                     drop(host.acknowledge.send(Err(reason)));
                 }
                 (shard.keyspace_mut().take(), shard.catalog().clone())

@@ -192,6 +192,8 @@ pub enum Bug {
     SkipUserSettlement,
     /// A core judges requests by changed users while another still uses the former ones.
     ApplyUnsettledUsers,
+    /// A user is changed while its scripts are in flight.
+    SkipRevocationLock,
 }
 
 /// All state of one simulation.

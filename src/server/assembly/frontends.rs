@@ -35,7 +35,8 @@ pub(crate) struct Frontends {
     pub startup_notifier: Option<Arc<Lifecycle>>,
 }
 
-/// Keeps the [`NodeState`] current: on every tick, and at once when this node's leadership or the ACL users change.
+/// Keeps the [`NodeState`] current: on every tick, and at once when this node's leadership, the ACL users or the
+/// eventual databases change.
 pub(crate) struct StatePublisher {
     state: Arc<NodeState>,
     users: Arc<Users>,
@@ -55,6 +56,7 @@ impl StatePublisher {
     fn is_published_state_stale(&self, engine: &Engine) -> bool {
         self.state.is_leader() != engine.is_leader_with_quorum()
             || !Arc::ptr_eq(&self.users, engine.users())
+            || self.state.eventual_db_mask() != engine.eventual_db_mask()
     }
 
     fn publish(&mut self, engine: &Engine) {

@@ -2,7 +2,7 @@
 //! view and ACL users.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::task::Waker;
 
 use futures::channel::oneshot;
@@ -24,9 +24,11 @@ pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
     pub is_quarantined: AtomicBool,
+    pub is_removed: AtomicBool,
     /// The node has a leader, but its requests make no progress.
     pub is_stalled_follower: AtomicBool,
     is_stopping: AtomicBool,
+    eventual_db_mask: AtomicU16,
     /// The home range of this node's Raft group, and whether a group split is moving this node to a new group.
     slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
@@ -49,8 +51,10 @@ impl NodeState {
             is_leader: AtomicBool::new(false),
             is_loading: AtomicBool::new(true),
             is_quarantined: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
             is_stalled_follower: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            eventual_db_mask: AtomicU16::new(0),
             slots: Mutex::default(),
             replicaof: Arc::default(),
             backups: Arc::default(),
@@ -89,8 +93,12 @@ impl NodeState {
             .store(engine.is_loading(), Ordering::Release);
         self.is_quarantined
             .store(engine.is_quarantined(), Ordering::Release);
+        self.is_removed
+            .store(engine.is_removed_member(), Ordering::Release);
         self.is_stalled_follower
             .store(engine.is_stalled_follower(), Ordering::Release);
+        self.eventual_db_mask
+            .store(engine.eventual_db_mask(), Ordering::Release);
         if let Some(view) = engine.cluster_view() {
             *self.view.lock() = view;
         }
@@ -168,6 +176,11 @@ impl NodeState {
     /// Whether the node has been asked to stop. It may still be serving while it hands off its clients.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// See [`Engine::eventual_db_mask`].
+    pub fn eventual_db_mask(&self) -> u16 {
+        self.eventual_db_mask.load(Ordering::Acquire)
     }
 
     pub fn is_leader(&self) -> bool {

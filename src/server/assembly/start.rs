@@ -1,5 +1,6 @@
 //! Starts the cores (event-loop threads) with their client frontends, and the `REPLICAOF` and backup threads.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -49,6 +50,8 @@ pub(crate) struct NodeHandle {
     /// Each core's queue of new connections, through which `Node::connect` passes it a socket.
     pub handoffs: Vec<HandoffQueue>,
     pub layout: Layout,
+    /// The data directory, as an absolute path without links.
+    pub directory: PathBuf,
     /// The CPUs for threads other than the cores. Empty if the node is not pinned.
     pub background_cpus: Vec<usize>,
     pub lifecycle: Arc<Lifecycle>,
@@ -122,6 +125,7 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
         }
     };
     node_state.configure(&config);
+    let directory = config.dir().to_path_buf();
     let running = node::start(config, layout, &cpus, tls, make_frontends)?;
     for (core, doorbell) in running.doorbells().iter().enumerate() {
         queues[core].set_doorbell(doorbell.clone());
@@ -139,6 +143,7 @@ pub(crate) fn start(parts: Parts) -> Result<(NodeHandle, Running), Fatal> {
         queues: queues.clone(),
         handoffs,
         layout,
+        directory: directory.canonicalize().unwrap_or(directory),
         background_cpus,
         lifecycle: lifecycle.clone(),
         node_state: node_state.clone(),

@@ -1,14 +1,17 @@
 //! The queue of *calls* (in-process commands) from application threads to one core (event-loop thread). There is one
 //! FIFO for each session, and one for *standalone* calls, which belong to no session.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+
+use foldhash::HashMap;
 
 use crate::base::sync::Mutex;
 use crate::client::AnsweredPop;
 use crate::rt::Doorbell;
 
+use super::answers::Answers;
 use super::call::{DequeuedCall, PendingCall};
 use super::error::Error;
 use super::pop_tickets::TicketEvent;
@@ -54,7 +57,8 @@ struct SessionFifo {
 
 /// Receives the calls that the core dequeues.
 pub(crate) trait CallSink {
-    /// How many more calls the core accepts from `session`. `None` stands for the standalone calls.
+    /// How many more commands the core accepts from `session`, though it takes a call whole. `None` stands for the
+    /// standalone calls.
     fn capacity(&self, session: Option<u64>) -> usize;
 
     fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall);
@@ -70,9 +74,11 @@ impl CallQueue {
         let _ = self.doorbell.set(doorbell);
     }
 
-    fn wake_core(&self) {
-        self.has_work.store(true, Ordering::Release);
-        if let Some(doorbell) = self.doorbell.get() {
+    /// Wakes the core, unless it has already seen all that was enqueued.
+    pub fn wake_core(&self) {
+        if self.has_work()
+            && let Some(doorbell) = self.doorbell.get()
+        {
             doorbell.ring();
         }
     }
@@ -86,7 +92,7 @@ impl CallQueue {
         session_id
     }
 
-    /// Marks a session as dropped.
+    /// Marks a session as dropped, without waking the core.
     pub fn end_session(&self, session_id: u64) {
         let mut queues = self.queues.lock();
         if let Some(session) = queues.sessions.get_mut(&session_id) {
@@ -94,10 +100,10 @@ impl CallQueue {
             queues.mark_session_ready(session_id);
         }
         drop(queues);
-        self.wake_core();
+        self.has_work.store(true, Ordering::Release);
     }
 
-    /// Enqueues a call.
+    /// Enqueues a call, without waking the core.
     ///
     /// # Errors
     /// The core has stopped.
@@ -126,7 +132,7 @@ impl CallQueue {
             }
         }
         drop(queues);
-        self.wake_core();
+        self.has_work.store(true, Ordering::Release);
         None
     }
 
@@ -149,9 +155,9 @@ impl CallQueue {
     pub fn report_pop(&self, pop: AnsweredPop, event: TicketEvent) {
         let is_accepted = matches!(event, TicketEvent::Accepted);
         self.ticket_events.lock().push((pop, event));
-        match is_accepted {
-            true => self.has_work.store(true, Ordering::Release),
-            false => self.wake_core(),
+        self.has_work.store(true, Ordering::Release);
+        if !is_accepted {
+            self.wake_core();
         }
     }
 
@@ -204,7 +210,7 @@ impl CallQueue {
         // A waker can run arbitrary code, so release the lock first.
         drop(queues);
         for call in refused {
-            call.complete(Err(Error::stopped()));
+            call.complete(Answers::refused(Error::stopped()));
         }
     }
 
@@ -234,7 +240,7 @@ impl Fifo {
         {
             match PendingCall::dequeue(call) {
                 Some(call) => {
-                    dequeued += 1;
+                    dequeued += call.request.commands.len().max(1);
                     sink.accept(session, call);
                 }
                 None => self.abandoned_count = self.abandoned_count.saturating_sub(1),

@@ -2,31 +2,38 @@
 //! a session or is *standalone*. Each session, and each standalone call in flight, occupies a *slot*: a table entry
 //! (not a hash slot) that holds the same [`Client`] state as a connection.
 
-use std::collections::{HashMap, VecDeque};
-use std::ops::Range;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use foldhash::HashMap;
+
+use crate::base::clock::now_ms;
 use crate::base::config::{Config, Name};
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    CLIENT_INDEX_BITS, GIVE_UP_TICKS_MIN, INPROCESS_CALLS_IN_FLIGHT_MAX,
-    INPROCESS_CALLS_PER_ITERATION_MAX, INPROCESS_SESSIONS_MAX, SESSION_CALLS_DEQUEUED_MAX,
+    CLIENT_INDEX_BITS, INPROCESS_CALLS_IN_FLIGHT_MAX, INPROCESS_CALLS_PER_ITERATION_MAX,
+    INPROCESS_SESSIONS_MAX, OUTPUT_PAUSE_BYTES, SESSION_CALLS_DEQUEUED_MAX,
+    SESSION_OUTPUT_BYTES_RETAINED,
 };
 use crate::client::{
-    AnsweredPop, Backlog, CALL_ID_BIT, Client, ClientView, Clients, Flow, Takeover, WaitHandle,
-    is_seq_before,
+    AnsweredPop, Backlog, CALL_ID_BIT, Client, ClientView, Clients, Takeover, WaitHandle,
 };
 use crate::command::session::{Login, Session};
-use crate::net::resp::{self, Protocol, decode_unavailable, remove_tags};
+use crate::net::resp::Protocol;
 use crate::node::{Engine, Frontend, ResolvedCommand};
 use crate::rt::Ring;
 use crate::server::socket::SharedClients;
 
+use super::answers::Answers;
 use super::call::{DequeuedCall, PendingCall};
 use super::call_queue::{CallQueue, CallSink};
+use super::call_slot::{CallSlot, Progress};
 use super::error::Error;
 use super::pop_tickets::{PopTicket, TicketEvent};
 use super::session_state::SessionState;
+
+/// The largest reply buffer that an ended session leaves to the next one. There may be a million slots.
+const FREE_SLOT_OUTPUT_BYTES_MAX: usize = 1024;
 
 /// One core's table of call slots.
 pub(crate) struct CallSlots {
@@ -36,15 +43,17 @@ pub(crate) struct CallSlots {
     free_indexes: Vec<u32>,
     /// Maps session ids to client ids.
     sessions: HashMap<u64, u64>,
-    /// Standalone calls that are not dispatched yet.
+    /// Standalone calls with one command that are not dispatched yet. One with several takes its turn like a session.
     standalone_calls: VecDeque<DequeuedCall>,
     /// The client id of the slot that is kept for the first call in `standalone_calls`, while that call waits for
-    /// Pub/Sub subscriber counts from other cores or nodes.
+    /// Pub/Sub subscriber counts or the revocation lock.
     standalone_slot: Option<u64>,
     /// The number of standalone calls in flight.
     standalone_in_flight: usize,
     /// The client ids of sessions that have undispatched calls.
     waiting_sessions: Vec<u64>,
+    /// Scratch space for the commands that are looked up ahead.
+    resolved: Vec<ResolvedCommand>,
     /// The client ids of slots that may have new replies to deliver.
     dirty_slots: Vec<u64>,
     /// Handles of blocked commands (such as `BLPOP`) that the engine must cancel, because their futures were dropped or
@@ -54,88 +63,12 @@ pub(crate) struct CallSlots {
     open_ticket_count: usize,
     /// Some calls are still in `queue`, because the last drain had no capacity for them.
     has_backlog: bool,
-    /// A cancellation has ended, so its session may have calls to dispatch.
+    /// A session may have calls to dispatch, because its cancellation has ended or it has not had its turn.
     has_resumable_session: bool,
     is_open: bool,
     is_closing: bool,
     /// Shutdown no longer waits for calls in flight.
     is_shutdown_forced: bool,
-}
-
-#[derive(Default)]
-struct CallSlot {
-    client: Client,
-    generation: u32,
-    is_used: bool,
-    /// The owning session; `None` for a standalone call.
-    session: Option<u64>,
-    /// Calls that are not dispatched yet.
-    undispatched_calls: VecDeque<DequeuedCall>,
-    /// Dispatched calls that await their replies.
-    in_flight: VecDeque<CallInFlight>,
-    /// The session has been dropped.
-    has_session_ended: bool,
-    /// The session was closed by `CLIENT KILL`.
-    killed: bool,
-    /// The slot's blocking call is being cancelled. It may get no reply, so the next call waits until that is done.
-    is_cancelling: bool,
-    /// For how many ticks the last call has been awaited.
-    waited_ticks: u64,
-    /// The slot is listed in `dirty_slots`.
-    dirty: bool,
-}
-
-struct CallInFlight {
-    pending: Arc<PendingCall>,
-    /// The sequence numbers of the reply slots that it has reserved.
-    seqs: Range<u32>,
-    is_for_remote_client: bool,
-    ticket: Option<PopTicket>,
-}
-
-impl CallInFlight {
-    fn is_abandoned(&self) -> bool {
-        self.pending.is_abandoned()
-    }
-
-    fn complete(self, result: Result<Vec<u8>, Error>) {
-        self.pending
-            .complete(result.map(|reply| (reply, self.ticket)));
-    }
-}
-
-impl CallSlot {
-    /// Whether shutdown can proceed without waiting for this slot.
-    fn is_drained(&self) -> bool {
-        self.in_flight.is_empty() || self.client.awaits_replicas
-    }
-
-    /// Tells the engine, once, if the application has waited for the calls in flight and then dropped them all.
-    #[inline]
-    fn report_if_abandoned(&mut self, id: u64, engine: &mut Engine) {
-        let has_given_up = self.waited_ticks >= GIVE_UP_TICKS_MIN
-            && !self.in_flight.is_empty()
-            && self.in_flight.iter().all(|call| call.is_abandoned());
-        if has_given_up {
-            self.waited_ticks = 0;
-            engine.abandon_requests(id, self.client.next_reply_seq());
-        }
-    }
-
-    /// Starts to cancel a blocking command or a `WAIT` whose future was dropped. Returns the wait that the shard must
-    /// end. An element that is popped for the call meanwhile goes back.
-    #[inline]
-    fn cancel_if_dropped(&mut self) -> Option<WaitHandle> {
-        let is_dropped = |call: Option<&CallInFlight>| call.is_some_and(|call| call.is_abandoned());
-        // `WAIT` starts only after all earlier replies, and no call is dispatched after a blocking one.
-        self.client.has_dropped_wait =
-            self.client.awaits_replicas && is_dropped(self.in_flight.front());
-        if !self.client.blocking.is_in_flight() || !is_dropped(self.in_flight.back()) {
-            return None;
-        }
-        (self.is_cancelling, self.client.has_peer_closed) = (true, true);
-        self.client.blocking.cancel()
-    }
 }
 
 impl CallSlots {
@@ -146,11 +79,12 @@ impl CallSlots {
             shared,
             slots: Vec::new(),
             free_indexes: Vec::new(),
-            sessions: HashMap::new(),
+            sessions: HashMap::default(),
             standalone_calls: VecDeque::new(),
             standalone_slot: None,
             standalone_in_flight: 0,
             waiting_sessions: Vec::new(),
+            resolved: Vec::new(),
             dirty_slots: Vec::new(),
             cancelled_waits: Vec::new(),
             open_ticket_count: 0,
@@ -180,6 +114,7 @@ impl CallSlots {
         slot.client.forwarding.write_positions.clear();
         slot.client.backlog = Backlog::default();
         slot.client.keeps_error_tags = true;
+        slot.client.has_strict_levels = proxied.is_some();
         slot.client.session = Session {
             // A standalone call gets no `CLIENT ID`, because no command can refer to it.
             id: session.map_or(0, |_| self.shared.next_client_id()),
@@ -210,10 +145,15 @@ impl CallSlots {
             slot.is_used = false;
             slot.generation = generation;
         } else {
+            let mut out = std::mem::take(&mut slot.client.out);
             *slot = CallSlot {
                 generation,
                 ..CallSlot::default()
             };
+            if out.capacity() <= FREE_SLOT_OUTPUT_BYTES_MAX {
+                out.clear();
+                slot.client.out = out;
+            }
         }
         self.free_indexes.push(slot_index_of(id) as u32);
     }
@@ -228,101 +168,57 @@ impl CallSlots {
         }
     }
 
-    /// Dispatches a call to the engine. Returns the call if it must be retried later.
-    fn dispatch(
+    /// Dispatches as much of a call as the engine takes.
+    fn dispatch(&mut self, id: u64, dequeued: &mut DequeuedCall, engine: &mut Engine) -> Progress {
+        let dispatched_count = dequeued.dispatched_count;
+        let progress = self.dispatch_or_refuse(id, dequeued, engine);
+        if progress != Progress::Waiting || dequeued.dispatched_count > dispatched_count {
+            self.mark_dirty(id);
+        }
+        progress
+    }
+
+    fn dispatch_or_refuse(
         &mut self,
         id: u64,
-        dequeued: DequeuedCall,
+        dequeued: &mut DequeuedCall,
         engine: &mut Engine,
-    ) -> Option<DequeuedCall> {
-        let now_ms = engine.now_ms();
-        let slot = self.get(id)?;
+    ) -> Progress {
+        let slot = &mut self.slots[slot_index_of(id)];
         slot.report_if_abandoned(id, engine);
-        // As on a connection, a request that waits for a pause or a lease ends with its client.
-        if slot.client.is_postponed && slot.session.is_some() && dequeued.call.is_abandoned() {
-            slot.client.postponed_since = None;
-            self.mark_dirty(id);
-            return None;
+        if let Some(progress) = slot.apply_cancellations(dequeued) {
+            return progress;
         }
         if slot.killed {
-            let text = "ERR the session was ended by CLIENT KILL";
-            dequeued.call.complete(Err(Error::Command(text.into())));
-            return None;
+            return slot.refuse_rest(dequeued, Error::killed());
         }
         if slot.client.blocking.is_in_flight() || slot.is_cancelling {
-            let wait = slot.cancel_if_dropped();
-            self.cancelled_waits.extend(wait);
-            return Some(dequeued);
+            self.cancelled_waits.extend(slot.cancel_if_dropped());
+            return Progress::Waiting;
         }
         let request = &dequeued.request;
-        let session = &mut slot.client.session;
         if request.is_state_query {
-            dequeued
-                .call
-                .complete(Ok((SessionState::encode(session), None)));
-            return None;
+            let state = SessionState::encode(&slot.client.session, engine);
+            dequeued.call.complete(Answers::of_reply(state));
+            return Progress::Done;
         }
-        session.last_active_ms = now_ms;
-        let (consistency, durability) = (session.consistency, session.durability);
-        session.consistency = request.consistency.or(consistency);
-        session.durability = request.durability.or(durability);
-        slot.client.is_postponed = false;
-        let proxied = request.bypasses_acl.then(|| {
-            let login = &mut slot.client.session.login;
-            // `EXEC` runs the client's queued node commands, which must not pass for the application's.
-            let unchecked = match request.args().is(0, "exec") {
-                true => login.without_acl_checks(),
-                false => Login::internal(),
-            };
-            std::mem::replace(login, unchecked)
-        });
-        let resolved = match request.resolved_spec {
-            Some(spec) => ResolvedCommand::internal(spec),
-            None => engine.resolve(&slot.client, request.args()),
-        };
-        let first_seq = slot.client.next_reply_seq();
-        let flow = engine.dispatch(&mut slot.client, id, &resolved, request.args());
-        if let Some(proxied) = proxied {
-            slot.client.session.login = proxied;
+        if let Some(error) = &request.refusal {
+            slot.client.session.fail_transaction();
+            return slot.refuse_rest(dequeued, error.clone());
         }
-        // Restore consistency and durability only if this call overrode them. Otherwise keep the session's current
-        // value, which the command itself may have changed.
-        if request.consistency.is_some() {
-            slot.client.session.consistency = consistency;
-        }
-        if request.durability.is_some() {
-            slot.client.session.durability = durability;
-        }
-        if flow == Flow::Retry {
-            return Some(dequeued);
-        }
-        // A connection that sends `POST` or `Host:` is closed without a reply, but a call needs one.
-        if flow == Flow::Close {
-            let unknown = resp::Error::from_static("ERR unknown command");
-            slot.client.reply_error(unknown);
-        }
-        slot.in_flight.push_back(CallInFlight {
-            pending: dequeued.call,
-            seqs: first_seq..slot.client.next_reply_seq(),
-            is_for_remote_client: dequeued.request.is_for_remote_client,
-            ticket: None,
-        });
-        slot.waited_ticks = 0;
-        self.mark_dirty(id);
-        None
+        slot.dispatch(id, dequeued, engine, &mut self.resolved)
     }
 
     /// Dispatches standalone calls in order. Returns whether any was dispatched.
     fn dispatch_standalone_calls(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
-        while let Some(dequeued) = self.standalone_calls.pop_front() {
+        while let Some(mut dequeued) = self.standalone_calls.pop_front() {
             let reserved = self.standalone_slot.take();
             let id = reserved.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
-            if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
-                match self
-                    .get(id)
-                    .is_some_and(|slot| slot.client.has_subscriber_counts())
-                {
+            if self.dispatch(id, &mut dequeued, engine) != Progress::Done {
+                match self.get(id).is_some_and(|slot| {
+                    slot.client.has_subscriber_counts() || slot.client.awaits_revocation_lock
+                }) {
                     true => self.standalone_slot = Some(id),
                     false => self.release(id),
                 }
@@ -337,8 +233,13 @@ impl CallSlots {
 
     /// Dispatches each session's calls in order. Returns whether any was dispatched.
     fn dispatch_session_calls(&mut self, engine: &mut Engine) -> bool {
-        let mut any = false;
-        for id in std::mem::take(&mut self.waiting_sessions) {
+        let (mut any, mut output_bytes) = (false, 0);
+        let mut sessions = std::mem::take(&mut self.waiting_sessions).into_iter();
+        // Replies count against their budget only when they are delivered, so large ones must not pile up before.
+        while output_bytes < OUTPUT_PAUSE_BYTES
+            && let Some(id) = sessions.next()
+        {
+            let earlier_bytes = self.output_bytes(id);
             let is_overdue = self.get(id).is_some_and(|slot| {
                 if slot.undispatched_calls.len() >= SESSION_CALLS_DEQUEUED_MAX {
                     slot.client.backlog.on_buffer_full();
@@ -348,24 +249,33 @@ impl CallSlots {
             if is_overdue {
                 engine.set_dispatching_overdue(true);
             }
-            while let Some(dequeued) = self
+            while let Some(mut dequeued) = self
                 .get(id)
                 .and_then(|slot| slot.undispatched_calls.pop_front())
             {
-                if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
-                    if let Some(slot) = self.get(id) {
-                        slot.undispatched_calls.push_front(dequeued);
-                    }
+                let dispatched_count = dequeued.dispatched_count;
+                let progress = self.dispatch(id, &mut dequeued, engine);
+                any |= progress == Progress::Done || dequeued.dispatched_count > dispatched_count;
+                if progress != Progress::Done {
+                    let slot = &mut self.slots[slot_index_of(id)];
+                    slot.undispatched_calls.push_front(dequeued);
                     self.waiting_sessions.push(id);
+                    self.has_resumable_session |= progress == Progress::Interrupted;
                     break;
                 }
-                any = true;
             }
             if is_overdue {
                 engine.set_dispatching_overdue(false);
             }
+            output_bytes += self.output_bytes(id).saturating_sub(earlier_bytes);
         }
+        self.has_resumable_session |= sessions.len() > 0;
+        self.waiting_sessions.splice(..0, sessions);
         any
+    }
+
+    fn output_bytes(&mut self, id: u64) -> usize {
+        self.get(id).map_or(0, |slot| slot.output_bytes())
     }
 
     /// Delivers a slot's replies to its calls, and frees the slot if it is no longer needed.
@@ -375,36 +285,26 @@ impl CallSlots {
             return;
         };
         slot.dirty = false;
-        let mut out = std::mem::take(&mut slot.client.out);
-        let mut offset = 0;
-        while !slot.in_flight.is_empty()
-            && let unavailable = decode_unavailable(&out[offset..])
-            && let Some(length) = remove_tags(&mut out[offset..])
-            && let Some(call) = slot.in_flight.pop_front()
-        {
-            if let Some(reason) = unavailable {
-                call.complete(Err(Error::from_unavailable(&reason)));
-                offset += length;
-            } else if length == out.len() {
-                call.complete(Ok(std::mem::take(&mut out)));
-            } else {
-                call.complete(Ok(out[offset..offset + length].to_vec()));
-                offset += length;
-            }
+        if slot.in_flight.deliver(&mut slot.client) > SESSION_OUTPUT_BYTES_RETAINED {
+            slot.client.out.shrink_to(SESSION_OUTPUT_BYTES_RETAINED);
         }
-        out.drain(..offset);
-        slot.client.out = out;
         let mut is_resumable = false;
         if slot.client.is_idle() && (slot.is_cancelling || slot.killed) {
-            for call in slot.in_flight.drain(..) {
-                call.complete(Err(Error::stopped()));
-            }
+            let error = if slot.killed {
+                Error::killed
+            } else {
+                Error::stopped
+            };
+            slot.in_flight.fail_all(error);
             (slot.is_cancelling, slot.client.has_peer_closed) = (false, false);
             is_resumable = !slot.undispatched_calls.is_empty();
         }
         match slot.session {
             Some(_) if is_resumable => self.has_resumable_session = true,
-            None if slot.in_flight.is_empty() && !is_queued => {
+            None if slot.in_flight.is_empty()
+                && slot.undispatched_calls.is_empty()
+                && !is_queued =>
+            {
                 self.standalone_in_flight -= 1;
                 self.release(id);
             }
@@ -431,7 +331,7 @@ impl CallSlots {
                 continue;
             }
             let is_abandoned = match slot.session {
-                None => slot.in_flight.iter().all(|call| call.is_abandoned()),
+                None => slot.in_flight.calls().all(PendingCall::is_abandoned),
                 Some(_) => {
                     slot.has_session_ended
                         && slot
@@ -454,15 +354,16 @@ impl CallSlots {
 
     /// Rejects the calls that were dequeued but not dispatched.
     fn reject_undispatched_calls(&mut self) {
-        let mut refused = std::mem::take(&mut self.standalone_calls);
+        for dequeued in std::mem::take(&mut self.standalone_calls) {
+            dequeued.call.complete(Answers::refused(Error::stopped()));
+        }
         if let Some(id) = self.standalone_slot.take() {
             self.release(id);
         }
         for slot in &mut self.slots {
-            refused.append(&mut slot.undispatched_calls);
-        }
-        for dequeued in refused {
-            dequeued.call.complete(Err(Error::stopped()));
+            for dequeued in std::mem::take(&mut slot.undispatched_calls) {
+                slot.in_flight.refuse_rest(&dequeued, Error::stopped());
+            }
         }
     }
 }
@@ -493,18 +394,23 @@ impl CallSink for CallSlots {
     }
 
     fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall) {
-        let Some(session_id) = session else {
-            return self.standalone_calls.push_back(dequeued);
-        };
-        let id = match self.sessions.get(&session_id) {
-            Some(id) => *id,
-            None if self.sessions.len() >= INPROCESS_SESSIONS_MAX => {
-                let error = Error::from_unavailable(&Unavailable::Busy("too many sessions"));
-                return dequeued.call.complete(Err(error));
+        let known = session.and_then(|session_id| self.sessions.get(&session_id));
+        let id = match (known, session) {
+            (Some(id), _) => *id,
+            (None, None) if !dequeued.request.has_several_commands() => {
+                return self.standalone_calls.push_back(dequeued);
             }
-            None => {
+            (None, None) => {
+                self.standalone_in_flight += 1;
+                self.allocate(None, None, now_ms())
+            }
+            (None, Some(_)) if self.sessions.len() >= INPROCESS_SESSIONS_MAX => {
+                let error = Error::from_unavailable(&Unavailable::Busy("too many sessions"));
+                return dequeued.call.complete(Answers::refused(error));
+            }
+            (None, Some(session_id)) => {
                 let proxied = dequeued.request.remote_address.as_deref();
-                let id = self.allocate(Some(session_id), proxied, crate::base::clock::now_ms());
+                let id = self.allocate(session, proxied, now_ms());
                 self.sessions.insert(session_id, id);
                 id
             }
@@ -570,15 +476,9 @@ impl Clients for CallSlots {
 
     fn take_over_pop(&mut self, id: u64, seq: u32, pop: AnsweredPop) -> Option<Takeover> {
         let queue = self.queue.clone();
-        let call = self.get(id).and_then(|slot| {
-            let index = slot
-                .in_flight
-                .partition_point(|call| !is_seq_before(seq, call.seqs.end));
-            slot.in_flight.get_mut(index)
-        });
-        let call = call.filter(|call| !is_seq_before(seq, call.seqs.start))?;
-        call.ticket = Some(PopTicket::new(pop, queue));
-        let takeover = match call.is_for_remote_client {
+        let command = self.get(id)?.in_flight.command_at(seq)?;
+        command.ticket = Some(PopTicket::new(pop, queue));
+        let takeover = match command.is_for_remote_client {
             true => Takeover::Unsent,
             false => Takeover::HandedOut,
         };
@@ -644,10 +544,8 @@ impl Frontend for CallSlots {
 
     fn tick(&mut self, _ring: &Ring, engine: &mut Engine) {
         for (index, slot) in self.slots.iter_mut().enumerate() {
-            let is_awaited = slot
-                .in_flight
-                .back()
-                .is_some_and(|call| !call.is_abandoned());
+            let last = slot.in_flight.calls().next_back();
+            let is_awaited = last.is_some_and(|call| !call.is_abandoned());
             slot.waited_ticks += u64::from(is_awaited);
             slot.report_if_abandoned(client_id_of(index, slot.generation), engine);
         }
@@ -676,12 +574,8 @@ impl Drop for CallSlots {
     fn drop(&mut self) {
         self.queue.close();
         self.reject_undispatched_calls();
-        for call in self
-            .slots
-            .iter_mut()
-            .flat_map(|slot| slot.in_flight.drain(..))
-        {
-            call.complete(Err(Error::stopped_in_flight()));
+        for slot in &mut self.slots {
+            slot.in_flight.fail_all(Error::stopped_in_flight);
         }
     }
 }

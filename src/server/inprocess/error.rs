@@ -60,9 +60,39 @@ impl Error {
         }
     }
 
+    /// The error for the calls of a transaction after one of them was dropped.
+    pub(crate) fn transaction_cancelled() -> Error {
+        let text = "EXECABORT the transaction was discarded, because one of its calls was dropped: send DISCARD, or \
+                    start it again";
+        Error::Command(text.into())
+    }
+
+    pub(crate) fn killed() -> Error {
+        Error::Command("ERR the session was ended by CLIENT KILL".into())
+    }
+
     /// The error for a call that was not dispatched before shutdown.
     pub(crate) fn stopped() -> Error {
         Error::from_unavailable(&Unavailable::Stopping)
+    }
+
+    /// The error for a call whose reply does not fit in its memory budget.
+    pub(crate) fn reply_discarded() -> Error {
+        let text = "the command ran, but its reply exceeds the free HTTP buffer memory";
+        Error::from_unavailable(&ErrorCode::Uncertain.with(text))
+    }
+
+    /// The error for a command that comes after too many bytes of replies.
+    pub(crate) fn after_large_replies() -> Error {
+        let text = "ERR not executed: the replies to the preceding commands are too large";
+        Error::Command(text.into())
+    }
+
+    /// The error for a call whose encoded reply cannot be parsed.
+    pub(crate) fn unreadable_reply(bytes: &[u8]) -> Error {
+        let preview = bytes[..bytes.len().min(64)].escape_ascii();
+        let reason = ErrorCode::Uncertain.with(format!("an unreadable reply: {preview}"));
+        Error::from_unavailable(&reason)
     }
 
     /// The error for a call that was in flight when its event-loop thread exited.

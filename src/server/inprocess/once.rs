@@ -28,7 +28,8 @@ impl Call {
     /// # }
     /// ```
     pub fn once(mut self, key: impl AsRef<[u8]>, ttl: Duration) -> Call {
-        let CallStage::New(_, request) = &mut self.stage else {
+        let CallStage::New(origin, request @ Request { refusal: None, .. }) = &mut self.stage
+        else {
             return self;
         };
         let (args, ttl_ms) = (
@@ -41,12 +42,18 @@ impl Call {
         let words = prefix.into_iter().chain(args.iter_from(has_options.into()));
         let mut wrapped = match Request::new(words) {
             Ok(wrapped) => wrapped,
-            Err(error) => return Call::refused(error),
+            Err(error) if origin.session().is_none() => return Call::refused(error),
+            Err(error) => {
+                *request = Request::refused(error, request.remote_address.take());
+                return self;
+            }
         };
         wrapped.resolved_spec = Some(built_in_command("with"));
         (wrapped.consistency, wrapped.durability) = (request.consistency, request.durability);
         wrapped.remote_address = request.remote_address.take();
         wrapped.bypasses_acl = request.bypasses_acl;
+        wrapped.session_effect = request.session_effect;
+        (wrapped.db, wrapped.is_map_write) = (request.db, request.is_map_write);
         *request = wrapped;
         self
     }

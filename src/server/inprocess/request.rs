@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use crate::base::config::{Consistency, Durability};
-use crate::base::limits::{BULK_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::command::{Spec, by_id, parse_with_prefix, resolve};
-use crate::net::resp::{Args, OwnedArgs};
+use crate::base::limits::REQUEST_BYTES_MAX;
+use crate::command::{Route, Spec, by_id, parse_with_prefix, resolve};
+use crate::net::resp::Args;
 
+use super::command_list::CommandList;
 use super::error::Error;
+use super::memory_budget::Reservation;
 
 const USE_CONNECTION_HINT: &str =
     "a call has one reply: listen on a connection to one of the nodes";
+
+const REPLICATION_HINT: &str = "a replica needs a connection to one of the nodes";
 
 /// Commands that need a socket connection, each with the error text that tells the application what to do instead.
 const CONNECTION_COMMANDS: &[(&str, &str)] = &[
@@ -24,6 +28,9 @@ const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("punsubscribe", USE_CONNECTION_HINT),
     ("sunsubscribe", USE_CONNECTION_HINT),
     ("monitor", USE_CONNECTION_HINT),
+    ("replconf", REPLICATION_HINT),
+    ("sync", REPLICATION_HINT),
+    ("psync", REPLICATION_HINT),
     ("client|tracking", USE_CONNECTION_HINT),
     ("client|maint_notifications", USE_CONNECTION_HINT),
 ];
@@ -47,22 +54,73 @@ const SESSION_COMMANDS: &[&str] = &[
     "client|setinfo",
 ];
 
-/// A command with optional consistency and durability overrides.
+/// How a command changes the state of its session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SessionEffect {
+    None,
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Reset,
+    /// Any other change, such as that of `SELECT`.
+    Setting,
+}
+
+impl SessionEffect {
+    pub fn of(spec: Option<&Spec>) -> SessionEffect {
+        match spec.map_or("", |spec| spec.name) {
+            "multi" => SessionEffect::Multi,
+            "exec" => SessionEffect::Exec,
+            "discard" => SessionEffect::Discard,
+            "watch" => SessionEffect::Watch,
+            "reset" => SessionEffect::Reset,
+            name if name == "auth" || SESSION_COMMANDS.contains(&name) => SessionEffect::Setting,
+            _ => SessionEffect::None,
+        }
+    }
+}
+
+/// Whether a command works on data, and neither blocks nor depends on more of its session than the database.
+#[inline]
+pub(crate) fn is_plain(spec: &Spec, args: Args<'_>) -> bool {
+    spec.route != Route::Session && !spec.blocks(args)
+}
+
+/// The commands of a call, with their options.
 pub(crate) struct Request {
-    args: OwnedArgs,
-    /// The command's spec, if the command is internal or must bypass `rename-command`. Otherwise the engine looks the
-    /// command up by name.
+    /// Several commands are [plain](is_plain), or a whole transaction of the server's own.
+    pub commands: CommandList,
+    /// The spec of a single command that is internal. Otherwise the engine looks the command up by name.
     pub resolved_spec: Option<&'static Spec>,
+    /// See [`Call::ignoring_renames`](super::Call::ignoring_renames).
+    pub ignores_renames: bool,
     pub consistency: Option<Consistency>,
     pub durability: Option<Durability>,
     /// The address of the remote client that the application acts for, if any.
     pub remote_address: Option<Arc<str>>,
     /// Skip ACL checks, even for a remote client.
     pub bypasses_acl: bool,
+    /// See [`Call::authorized_by`](super::Call::authorized_by).
+    pub authorizing_command: Option<Box<CommandList>>,
     /// The request is no command, and asks for its session's [`SessionState`](super::SessionState).
     pub is_state_query: bool,
+    /// The library has refused the command. The request only fails the session's transaction, in its turn.
+    pub refusal: Option<Error>,
     /// See [`Call::for_remote_client`](super::Call::for_remote_client).
     pub is_for_remote_client: bool,
+    /// See [`Call::counted_in`](super::Call::counted_in).
+    pub reply_reservation: Option<Arc<Reservation>>,
+    /// See [`Call::until_replies_reach`](super::Call::until_replies_reach).
+    pub reserved_bytes_max: usize,
+    /// The database of a standalone call.
+    pub db: u8,
+    /// See [`Call::writing_map`](super::Call::writing_map).
+    pub is_map_write: bool,
+    /// Set only for the call of a session.
+    pub session_effect: SessionEffect,
+    /// The core must first discard what a cancelled transaction has queued.
+    pub follows_cancelled_transaction: bool,
 }
 
 impl Request {
@@ -74,21 +132,9 @@ impl Request {
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
     {
-        let refused = |reason: &str| Err(Error::Command(format!("ERR {reason}")));
-        let mut owned = OwnedArgs::default();
-        for arg in args {
-            let arg = arg.as_ref();
-            // In the Raft log, each argument has a 4-byte length prefix.
-            let logged_bytes = owned.args().buffer().len() + arg.len() + 4 * owned.args().len();
-            if arg.len() > BULK_BYTES_MAX || logged_bytes > REQUEST_BYTES_MAX {
-                return refused("an argument, or all of them together, are too large");
-            }
-            owned.push(arg);
-        }
-        if owned.args().is_empty() {
-            return refused("a command has a name at least");
-        }
-        Ok(Request::from_args(owned, None))
+        let mut commands = CommandList::default();
+        commands.set(args)?;
+        Ok(Request::of(commands))
     }
 
     /// Builds a request for the internal command `id`.
@@ -100,35 +146,65 @@ impl Request {
             let text = "ERR what is to be written together is too large";
             return Err(Error::Command(text.into()));
         }
-        Ok(Request::from_args(
-            OwnedArgs::with_empty_name(args),
-            by_id(id),
-        ))
+        let mut commands = CommandList::default();
+        commands.push(std::iter::once(&Vec::new()).chain(args));
+        Ok(Request {
+            resolved_spec: by_id(id),
+            ..Request::of(commands)
+        })
     }
 
     pub fn state_query(remote_address: Option<Arc<str>>) -> Request {
         Request {
             remote_address,
             is_state_query: true,
-            ..Request::from_args(OwnedArgs::default(), None)
+            ..Request::of(CommandList::default())
         }
     }
 
-    fn from_args(args: OwnedArgs, resolved_spec: Option<&'static Spec>) -> Request {
+    pub fn refused(error: Error, remote_address: Option<Arc<str>>) -> Request {
         Request {
-            args,
-            resolved_spec,
+            remote_address,
+            refusal: Some(error),
+            ..Request::of(CommandList::default())
+        }
+    }
+
+    pub fn of(commands: CommandList) -> Request {
+        Request {
+            commands,
+            resolved_spec: None,
+            ignores_renames: false,
             consistency: None,
             durability: None,
             remote_address: None,
             bypasses_acl: false,
+            authorizing_command: None,
             is_state_query: false,
+            refusal: None,
             is_for_remote_client: false,
+            reply_reservation: None,
+            reserved_bytes_max: usize::MAX,
+            db: 0,
+            is_map_write: false,
+            session_effect: SessionEffect::None,
+            follows_cancelled_transaction: false,
         }
     }
 
+    /// The first command.
     pub fn args(&self) -> Args<'_> {
-        self.args.args()
+        self.commands.get(0)
+    }
+
+    #[inline]
+    pub fn has_enough_replies(&self) -> bool {
+        let reservation = self.reply_reservation.as_ref();
+        reservation.is_some_and(|one| one.bytes() >= self.reserved_bytes_max)
+    }
+
+    pub fn has_several_commands(&self) -> bool {
+        self.commands.len() > 1
     }
 
     /// Checks that the command is allowed in-process, and returns its spec. Returns `None` for an unknown or malformed
@@ -136,14 +212,19 @@ impl Request {
     ///
     /// # Errors
     /// The command needs a connection, or needs a session and `in_session` is false.
-    pub fn validate(&self, in_session: bool) -> Result<Option<&'static Spec>, Error> {
+    pub fn validate(&mut self, in_session: bool) -> Result<Option<&'static Spec>, Error> {
         let args = self.args();
         let spec = resolve(args).ok();
         check_allowed(spec, in_session)?;
+        let mut command = spec;
         if spec.is_some_and(|spec| spec.name == "with")
             && let Ok((_, command_index)) = parse_with_prefix(args)
         {
-            check_allowed(resolve(args.skip(command_index)).ok(), in_session)?;
+            command = resolve(args.skip(command_index)).ok();
+            check_allowed(command, in_session)?;
+        }
+        if in_session {
+            self.session_effect = SessionEffect::of(command);
         }
         Ok(spec)
     }
@@ -171,7 +252,7 @@ mod tests {
         words: &str,
         in_session: bool,
     ) -> Result<Option<&'static str>, String> {
-        let request = Request::new(words.split(' ')).unwrap();
+        let mut request = Request::new(words.split(' ')).unwrap();
         let found = request.validate(in_session);
         let name = found.map(|spec| spec.map(|spec| spec.name));
         name.map_err(|error| error.to_string())
@@ -204,7 +285,12 @@ mod tests {
                 .unwrap_err()
                 .contains("Node::session")
         );
-        for words in ["QUIT", "client reply off", "with durability low shutdown"] {
+        for words in [
+            "QUIT",
+            "client reply off",
+            "replconf ack 1",
+            "with durability low shutdown",
+        ] {
             assert!(
                 validate_command_line(words, true)
                     .unwrap_err()

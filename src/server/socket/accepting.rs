@@ -174,7 +174,9 @@ impl Connections {
 
     /// Registers a new connection and returns its id, or `None` if it was closed at once.
     fn register(&mut self, ring: &Ring, handoff: Handoff, now_ms: u64) -> Option<u64> {
+        let is_application = matches!(handoff, Handoff::Application(_));
         let (socket, mut session, path) = match handoff {
+            Handoff::Application(socket) => (socket, None, Some("application".into())),
             Handoff::Plain(socket) => (socket, None, None),
             Handoff::Tls(socket, session) => (socket.into(), Some(session), None),
             Handoff::Unix(socket, path) => (socket, None, Some(path)),
@@ -209,7 +211,10 @@ impl Connections {
         let mut client = Client::default();
         let user_names = session.as_mut().map(|tls| mem::take(&mut tls.user_names));
         client.session = Session {
-            login: Login::with_certificate(user_names.unwrap_or_default()),
+            login: match is_application {
+                true => Login::internal(),
+                false => Login::with_certificate(user_names.unwrap_or_default()),
+            },
             id: self.shared.next_client_id(),
             protocol: Protocol::Resp2,
             address: format_address(socket.peer_address()),

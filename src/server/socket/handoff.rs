@@ -17,6 +17,8 @@ pub enum Handoff {
     Tls(TcpStream, Box<Session>),
     /// A connection to the Unix socket at this path.
     Unix(OwnedFd, Arc<str>),
+    /// A connection of the embedding application itself, to which no ACL rules apply.
+    Application(OwnedFd),
 }
 
 /// A queue of connections for one core to register. Clones share the same queue.
@@ -42,6 +44,11 @@ impl HandoffQueue {
     /// client's address.
     pub fn push_unix(&self, socket: OwnedFd, name: &str) {
         self.push(Handoff::Unix(socket, name.into()));
+    }
+
+    /// Like [`HandoffQueue::push_unix`], for a connection of the application itself.
+    pub fn push_application(&self, socket: OwnedFd) {
+        self.push(Handoff::Application(socket));
     }
 
     /// Enqueues a connection and wakes the core. Callable from any thread.

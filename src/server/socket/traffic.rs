@@ -96,7 +96,7 @@ impl Connections {
                         error.raw_os_error(),
                         Some(libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN)
                     ) => {}
-                Err(_) => connection.phase = Phase::Broken,
+                Err(_) => connection.on_socket_error(is_paused),
             }
             if was_connected
                 && !connection.is_peer_connected()
@@ -189,7 +189,7 @@ impl Connections {
         }
         self.counters.socket_writes += 1;
         self.counters.output_bytes += *result.as_ref().unwrap_or(&0) as u64;
-        let tick = self.tick_count;
+        let (tick, is_paused) = (self.tick_count, self.is_paused);
         let Some(connection) = self.get(id) else {
             return;
         };
@@ -204,7 +204,7 @@ impl Connections {
         {
             Ok(true) => return,
             Ok(false) => {}
-            Err(_) => connection.phase = Phase::Broken,
+            Err(_) => connection.on_socket_error(is_paused),
         }
         if connection.phase != Phase::Open {
             self.to_reap.push(id);

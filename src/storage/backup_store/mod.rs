@@ -16,6 +16,7 @@
 //! upload.rs     writes one object
 //! abandoned.rs  aborts the uploads of processes that have died
 //! transport.rs  HTTP requests to the bucket
+//! without_s3.rs replaces the last five without the feature `s3`
 //! ```
 //!
 //! Invariants
@@ -29,10 +30,13 @@
 //!
 //! Scheduling is left to `server/assembly/backup_scheduler.rs`, or to the caller of `quorate backup`.
 
+#[cfg(feature = "s3")]
 mod abandoned;
 mod branch;
+#[cfg(feature = "s3")]
 mod bucket;
 mod copy;
+#[cfg(feature = "s3")]
 mod download;
 mod file;
 mod groups;
@@ -44,8 +48,12 @@ mod retention;
 mod selection;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "s3")]
 mod transport;
+#[cfg(feature = "s3")]
 mod upload;
+#[cfg(not(feature = "s3"))]
+mod without_s3;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -62,6 +70,8 @@ use crate::base::clock;
 use bucket::Bucket;
 use file::{LocalFile, PARTIAL_SUFFIX};
 use upload::Upload;
+#[cfg(not(feature = "s3"))]
+use {without_s3 as bucket, without_s3 as upload};
 
 pub use branch::Branch;
 pub use copy::{CopyStats, WRITE_ERROR_PREFIX, copy};

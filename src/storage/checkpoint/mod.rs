@@ -33,8 +33,8 @@
 //! - A large value is written, read and transferred in parts.
 //! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint a key count. A corrupt
 //!   checkpoint is rejected with an error that names the row. Only one known kind of damage is repaired (`repair/`).
-//! - A checkpoint is read back, with all its layers, before the manifest names it. Only a verified checkpoint gets
-//!   incremental ones on top.
+//! - A checkpoint is read back, with all its layers, before the manifest names it. That includes decoding its custom
+//!   values. Only a verified checkpoint gets incremental ones on top.
 //! - The number of checkpoints written has no effect on disk space, memory or descriptors.
 //! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
 //!   write poisons it.
@@ -42,6 +42,8 @@
 //! `node/` schedules checkpoints and purges the log; `data/keyspace/` interprets records and tracks changes. Layers are
 //! never compacted on disk: the shards write the next base from memory.
 
+#[cfg(not(feature = "sim"))]
+mod custom_values;
 #[cfg(not(feature = "sim"))]
 mod database;
 #[cfg(not(feature = "sim"))]

@@ -16,10 +16,11 @@ use crate::base::disk;
 use crate::base::error::Fatal;
 use crate::base::limits::CHECKPOINT_STORE_RETRY_MS;
 use crate::base::sync::Mutex;
-use crate::data::value::Digest;
+use crate::data::value::{CustomType, Digest};
 use crate::rt::{self, cross_thread};
 use crate::storage::lsm::fatal_to_io_error;
 
+use super::custom_values::CustomValueCheck;
 use super::database::CheckpointDb;
 use super::layer_pool::LayerKeyspace;
 use super::load::read_checkpoint;
@@ -340,11 +341,17 @@ impl WriteJob {
         checkpoint_db: &CheckpointDb,
         (meta, keyspaces): &(CheckpointMeta, Vec<LayerKeyspace>),
     ) -> io::Result<()> {
-        let discard = |_| match self.queue.is_aborted() {
-            true => Err(Fatal::Setup("the checkpoint was aborted".into())),
-            false => Ok(()),
+        // The node that sends a checkpoint has decoded its values.
+        let decodes = !self.is_import && CustomType::count() > 0;
+        let sink = |_| {
+            let mut values = CustomValueCheck::default();
+            move |chunk: Vec<u8>| match self.queue.is_aborted() {
+                true => Err(Fatal::Setup("the checkpoint was aborted".into())),
+                false if decodes => values.check_chunk(&chunk).map_err(Fatal::Setup),
+                false => Ok(()),
+            }
         };
-        let read = read_checkpoint(checkpoint_db, meta, keyspaces, 1, |_| discard, |_, _| {});
+        let read = read_checkpoint(checkpoint_db, meta, keyspaces, 1, sink, |_, _| {});
         read.map_err(|error| match fatal_to_io_error(error) {
             error if self.queue.is_aborted() => io::Error::new(io::ErrorKind::Interrupted, error),
             error if disk::is_resource_exhausted(&error) => error,

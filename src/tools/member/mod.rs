@@ -155,7 +155,7 @@ fn add(
     as_voter: bool,
 ) -> Result<(), Failure> {
     let (name, full_address) = (address.client(), address.to_string());
-    let (mut applied_index, mut checkpoint_bytes_max) = (None, 0);
+    let (mut applied_index, mut checkpoint_bytes_max, mut loaded_percent) = (None, 0, 0);
     let is_voter = job.repeat(|report| {
         let add_learner = |group| job.change(report, group, &["ADDPEER", &full_address, "LEARNER"]);
         let Some((id, group, member)) = find(report, &name) else {
@@ -182,6 +182,15 @@ fn add(
             return Err(Pending::Blocked(format!(
                 "{name} does not answer the leader"
             )));
+        }
+        if let Some(percent) = member.own.eventual_loading_percent {
+            let state = format!("{name} has copied {percent} % of the eventual databases");
+            let has_advanced = percent > loaded_percent;
+            loaded_percent = loaded_percent.max(percent);
+            return Err(match has_advanced {
+                true => Pending::Progress(state),
+                false => Pending::Blocked(state),
+            });
         }
         if !member.is_ready {
             let mut problems = group.problems.iter();

@@ -343,3 +343,20 @@ fn execute_all_returns_replies_in_order() {
         assert!(replies.iter().all(Result::is_err));
     }
 }
+
+#[test]
+fn calls_without_a_session_change_users_and_kill_clients() {
+    register_custom_commands();
+    let folder = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let node = start_node(folder.path(), 3, port);
+    let run = |line: &str| node.execute(line.split(' ')).wait().unwrap();
+    let mut client = TestClient::connect(port);
+    run("ACL SETUSER ada on >secret ~* +@all");
+    assert_eq!(client.run("AUTH ada secret"), ok());
+    run("ACL SETUSER ada -get");
+    assert!(client.run("GET a").is_error("NOPERM"));
+    assert_eq!(run("CLIENT KILL USER ada").as_int(), Some(1));
+    assert_eq!(run("ACL DELUSER ada").as_int(), Some(1));
+    node.stop().wait().unwrap();
+}

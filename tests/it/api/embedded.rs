@@ -95,7 +95,9 @@ pub fn register_custom_commands() {
     ONCE.call_once(|| {
         register_notes();
         super::custom_commands::register();
+        super::library::register();
         Drifting::register().unwrap();
+        super::eventual_commands::register();
         let drift = quorate::Command::write("drift", |replica, args| {
             replica.change(args[1], |value: &mut Drifting| Reply::Int(value.0 as i64))
         });
@@ -434,6 +436,39 @@ fn the_shared_map_example_counts_words() {
     let mut lines: Vec<&str> = output.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["a: 3", "is: 2", "rose: 3"]);
+}
+
+#[test]
+fn the_change_feed_of_a_removed_embedded_node_ends_without_a_gap() {
+    register_custom_commands();
+    let folder = tempfile::tempdir().unwrap();
+    let [address, seed] = [(); 2].map(|()| format!("127.0.0.1:{}@{}", free_port(), free_port()));
+    let start = |name: &str, address: &str, builder: quorate::Builder| {
+        let builder = builder.dir(folder.path().join(name)).address(address);
+        let builder = builder.secret("s3").setting("change-feed-size", "1mb");
+        let node = builder.start().unwrap();
+        node.ready().wait().unwrap();
+        node
+    };
+    let stays = start("stays", &seed, Node::builder().peers([&seed]));
+    let leaves = start("leaves", &address, Node::builder().cores(3).join([&seed]));
+    let mut changes = leaves.changes(0).unwrap();
+    stays.execute(["SET", "before", "1"]).wait().unwrap();
+    let set = changes.next().unwrap().unwrap();
+    assert_eq!(set.changes[0].key.as_deref(), Some(&b"before"[..]));
+
+    let id = leaves.cluster().node_id.to_string();
+    eventually("the removal", || {
+        stays.execute(["RAFT", "REMOVEPEER", &id]).wait().is_ok()
+    });
+    assert_eq!(changes.next(), None);
+    eventually(
+        "the refusal of a new feed",
+        || matches!(leaves.changes(0), Err(quorate::Error::Unavailable(text)) if text.contains("removed")),
+    );
+    for node in [leaves, stays] {
+        node.stop().wait().unwrap();
+    }
 }
 
 #[test]

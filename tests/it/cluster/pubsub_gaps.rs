@@ -2,6 +2,7 @@
 //! counts these disconnections.
 
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use crate::kit::{
     Cluster, Connection, SMALL_LOG_ARGS, Server, TEST_TIMEOUT, Value, command, eventually, field,
@@ -210,7 +211,7 @@ fn a_stopping_node_sends_the_messages_that_it_has_queued_for_a_slow_one() {
     }
     drop(publisher);
     cluster.signal(stopping, libc::SIGTERM);
-    std::thread::sleep(std::time::Duration::from_millis(500));
+    std::thread::sleep(Duration::from_millis(500));
     cluster.resume(slow);
     cluster.await_stop(stopping);
     assert_eq!(read_in_order(&mut news, COUNT), COUNT);
@@ -262,9 +263,9 @@ fn killing_a_node_whose_misses_are_delivered_disconnects_nobody() {
     cluster.connect(origin).run("GET absent");
     assert_eq!(misses.reply().unwrap().elements()[2].text(), "absent");
     // The origin takes a tick to notice that its queue is empty.
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(2));
     cluster.kill(origin);
-    std::thread::sleep(std::time::Duration::from_millis(
+    std::thread::sleep(Duration::from_millis(
         quorate::base::limits::CALLER_LOST_MS + 1000,
     ));
     assert_eq!(format_reply(&misses.run("PING")), "[pong ]");
@@ -294,6 +295,18 @@ fn the_restart_of_a_node_that_was_cut_off_disconnects_subscribers_again() {
 /// A script's reply does not wait until its messages have reached the nodes that do not apply its log entry.
 #[test]
 fn killing_a_node_whose_scripts_publish_disconnects_the_subscribers_of_a_witness() {
+    kill_after_a_script_has_published(Duration::ZERO);
+}
+
+/// A node that is killed with the commit's traffic unread resets its connections, and so counts as cut off everywhere.
+#[test]
+fn killing_an_idle_node_whose_scripts_publish_spares_the_subscribers_of_a_replica() {
+    let (_cluster, mut on_replica) = kill_after_a_script_has_published(Duration::from_secs(2));
+    assert_eq!(format_reply(&on_replica.run("PING")), "[pong ]");
+}
+
+/// Checks that the witness disconnects its subscriber. Returns that of the remaining replica, which has the message.
+fn kill_after_a_script_has_published(delay: Duration) -> (Cluster, Connection) {
     let mut cluster = Cluster::on_loopback(3, &[]);
     let peers = cluster.peers(3);
     for (node, witness) in ["no", "no", "yes"].into_iter().enumerate() {
@@ -305,8 +318,9 @@ fn killing_a_node_whose_scripts_publish_disconnects_the_subscribers_of_a_witness
         [1 - origin, 2].map(|node| subscribe(cluster.connect(node), "SUBSCRIBE news"));
     let script = ["EVAL", "redis.call('publish', 'news', '0 ')", "0"];
     assert_eq!(cluster.connect(origin).call(&script).unwrap(), Value::Nil);
+    std::thread::sleep(delay);
     cluster.kill(origin);
     assert!(read_in_order(&mut on_witness, 2) < 2);
     assert_eq!(read_in_order(&mut on_replica, 1), 1);
-    assert_eq!(format_reply(&on_replica.run("PING")), "[pong ]");
+    (cluster, on_replica)
 }

@@ -407,7 +407,7 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
 }
 
 #[test]
-fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consistent_databases() {
+fn exports_and_checkpoints_skip_eventually_consistent_databases() {
     let mut server = Server::with_cores(2, &["--eventual-databases", "14"]);
     let (mut logged, mut eventual) = (server.client(), server.client());
     eventual.run("SELECT 14");
@@ -415,14 +415,7 @@ fn flushall_in_multi_or_a_script_export_and_checkpoints_skip_eventually_consiste
         "the eventually consistent database to finish loading",
         || eventual.run("SET k v") == ok(),
     );
-    logged.expect(&[
-        ("MULTI", "OK"),
-        ("FLUSHALL", "QUEUED"),
-        ("EXEC", "[OK]"),
-        ("EVAL return(redis.call('FLUSHALL')) 0", "OK"),
-        ("SET logged v", "OK"),
-        ("SAVE", "OK"),
-    ]);
+    logged.expect(&[("SET logged v", "OK"), ("SAVE", "OK")]);
     assert_eq!(eventual.run("GET k"), bulk("v"));
     let from = format!("127.0.0.1:{}", server.port());
     let mut export = std::process::Command::new(crate::kit::program());

@@ -465,3 +465,26 @@ fn a_cross_shard_read_sees_a_consistent_snapshot() {
         });
     });
 }
+
+/// Clients take any reply to `EXEC` for the end of the transaction.
+#[test]
+fn a_refused_exec_ends_its_transaction() {
+    let server = Server::start(&[]);
+    let mut client = server.client();
+    client.run("ACL SETUSER app on nopass ~* +@all -exec");
+    for (user, exec, reason) in [
+        ("default", "EXEC now", "wrong number"),
+        ("app", "EXEC", "NOPERM"),
+        ("app", "WITH DURABILITY low EXEC", "NOPERM"),
+    ] {
+        client.run(&format!("AUTH {user} any"));
+        client.run("MULTI");
+        client.run("SET a 1");
+        let reply = client.run(exec);
+        assert!(
+            reply.is_error("EXECABORT") && reply.text().contains(reason),
+            "{reply:?}"
+        );
+        client.expect(&[("EXISTS a", ":0")]);
+    }
+}

@@ -12,6 +12,7 @@ use socket2::SockRef;
 
 use super::kernel::{set_rlimit, start_restricted};
 use super::{BASE_NODE_ARGS, check_keys, check_restarted, set_until_refused};
+use crate::api::http::{HttpClient, HttpResponse};
 use crate::kit::{
     Certificates, Cluster, Connection, Node, TEST_TIMEOUT, TlsConnection, bulk, eventually, field,
     free_port, ok, program,
@@ -242,10 +243,69 @@ fn http_subscribers_and_clients_leave_descriptors_for_health_probes() {
         assert_eq!(first_line(&stream), "HTTP/1.1 200 OK\r\n");
         stream
     };
-    // Use up all allowed HTTP connections except one for the health probe.
-    let _subscribers: Vec<_> = (1..OPEN_FILES_LIMIT / 8).map(subscribe).collect();
+    let _subscribers: Vec<_> = (0..OPEN_FILES_LIMIT / 8).map(subscribe).collect();
     let _idle = [listeners.tls_port, listeners.node.port].map(flood);
     assert!(listeners.health_probe_succeeds());
+}
+
+#[test]
+fn waiting_http_requests_leave_connections_for_others_and_for_health_probes() {
+    const LONG_REQUESTS_MAX: u64 = OPEN_FILES_LIMIT / 8;
+    let long_requests = [
+        ("GET /v1/subscribe?channel=c", ""),
+        ("GET /v1/changes", ""),
+        ("POST /v1/command", r#"["BLPOP","queue",0]"#),
+        (
+            "POST /v1/command",
+            r#"[["PING"],["WITH","DURABILITY","low","BLPOP","queue",0]]"#,
+        ),
+    ];
+    let (directory, port) = (tempfile::tempdir().unwrap(), free_port());
+    let args = [
+        "--http-port",
+        &port.to_string(),
+        "--change-feed-size",
+        "1mb",
+    ];
+    let args = [&BASE_NODE_ARGS[..], &args].concat();
+    let mut node = start_restricted(program(), directory.path(), &args, |command| {
+        set_rlimit(command, libc::RLIMIT_NOFILE, OPEN_FILES_LIMIT);
+    });
+    let mut admin = node.connect();
+    let client = HttpClient::on_port(port).with_header("Content-Type", "application/json");
+    let send = |index: u64| {
+        let (line, body) = long_requests[index as usize % long_requests.len()];
+        let mut stream = client.send(line, body.as_bytes());
+        if body.is_empty() {
+            assert_eq!(HttpResponse::read_headers(&mut stream).unwrap().status, 200);
+        }
+        stream
+    };
+    let long = Vec::from_iter((0..LONG_REQUESTS_MAX).map(send));
+    eventually("the commands block", || {
+        let info = admin.run("INFO clients").text();
+        crate::kit::field(&info, "blocked_clients") == Some(&(long.len() / 2).to_string())
+    });
+    for (line, body) in long_requests {
+        let refused = client.request_with_body(line, body.as_bytes());
+        assert_eq!((refused.status, refused.header("retry-after")), (503, "1"));
+    }
+    assert_eq!(client.request("PUT /v1/keys/k").status, 201);
+    assert_eq!(client.request("GET /metrics").status, 200);
+
+    assert_eq!(admin.run("CLIENT PAUSE 600000 WRITE"), ok());
+    let mut paused = Vec::new();
+    eventually("paused writes take the remaining permits", || {
+        paused.push(client.send("PUT /v1/keys/k", b""));
+        client.request("GET /v1/keys/k").status == 503
+    });
+    assert_eq!(client.request("GET /healthz").status, 200);
+    assert_eq!(client.probe("/readyz").status, 200);
+    drop((long, paused));
+    eventually("the permits return", || {
+        let mut stream = client.send("GET /v1/changes", b"");
+        HttpResponse::read_headers(&mut stream).is_some_and(|head| head.status == 200)
+    });
 }
 
 #[test]

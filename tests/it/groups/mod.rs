@@ -37,6 +37,7 @@ mod disasters;
 mod failover;
 mod generations;
 mod large_keys;
+mod long_scans;
 mod memory;
 mod move_clients;
 pub mod moves;

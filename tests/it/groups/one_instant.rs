@@ -107,6 +107,55 @@ fn a_stream_read_never_has_a_later_entry_without_an_earlier_one() {
 }
 
 #[test]
+fn a_short_timeout_needs_an_instant_at_which_all_keys_are_empty() {
+    let (mut cluster, nodes) = start();
+    let mut readers = nodes.map(|node| cluster.connect(node));
+    let members = String::from_iter((0..ROUNDS).map(|member| format!(" 1 m{member}")));
+    for (fill, reads) in [
+        (
+            format!("RPUSH @{members}"),
+            ["BLPOP @ 0.001", "BLMPOP 0.001 2 @ LEFT"],
+        ),
+        (
+            format!("ZADD @{members}"),
+            ["BZPOPMIN @ 0.001", "BZMPOP 0.001 2 @ MAX"],
+        ),
+        (
+            "XADD @ 1 f v".into(),
+            ["XREAD BLOCK 1 STREAMS @ 0 0", "XREAD STREAMS @ 0 0"],
+        ),
+    ] {
+        for [first, second] in KEY_PAIRS {
+            // Exactly one of the two keys has data at any time.
+            let swap = |connection: &mut Connection| {
+                for (from, to) in [(first, second), (second, first)] {
+                    let reply = exec(
+                        connection,
+                        &[&format!("DEL {from} {to}"), &fill.replace('@', to)],
+                    );
+                    assert!(reply.starts_with("[:"), "{reply}");
+                }
+                Some(())
+            };
+            under_load(&mut cluster, &nodes[..1], swap, |_, await_progress| {
+                await_progress();
+                for round in 0..ROUNDS / 2 {
+                    let line = reads[round % 2].replace('@', &format!("{first} {second}"));
+                    let started = Instant::now();
+                    let reply = readers[round / 2 % 2].run(&line);
+                    // Otherwise a group may have been taken to be down.
+                    if started.elapsed() < Duration::from_secs(1) {
+                        assert!(format_reply(&reply).starts_with('['), "{line}: {reply:?}");
+                    }
+                }
+            });
+        }
+    }
+    readers[0].run("DEL a b c");
+    assert_eq!(readers[1].run("BLPOP a b c 0.001"), Value::Nil);
+}
+
+#[test]
 fn workers_share_their_pops_and_confirm_them() {
     let (cluster, nodes) = start();
     for [first, second] in KEY_PAIRS {

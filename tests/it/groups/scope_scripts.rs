@@ -1,9 +1,10 @@
 //! The scripts of a transaction over several groups run in all groups or in none. Of three groups, the keys `b`, `c` and
 //! `a` are in the first, the second and the third.
 
+use super::moves::two_groups;
 use super::scope::CLUSTER_SCOPE;
 use super::scope_transactions::{PATIENT, exec, three_groups};
-use super::{await_groups, await_reply, expect_replies};
+use super::{await_groups, await_reply, expect_replies, group_nodes};
 use crate::kit::{Cluster, Connection, format_reply};
 
 const INCREMENT: &str = "return(redis.call('incr',KEYS[1]))";
@@ -140,6 +141,38 @@ fn a_script_that_eval_has_cached_is_found_through_every_node_for_every_group() {
 }
 
 #[test]
+fn script_exists_in_a_transaction_finds_what_eval_has_cached_in_any_group() {
+    let mut cluster = Cluster::on_loopback(4, PATIENT).with_cores(&[2, 1, 4, 2]);
+    two_groups(&mut cluster);
+    let (unknown, mut count) = ("0".repeat(40), 0);
+    // The keys `b` and `c` are in the lower group, `a` and `d` in the upper.
+    let transactions: [&[&str]; 7] = [
+        &[],
+        &["EXISTS a"],
+        &["EXISTS b"],
+        &["DEL a"],
+        &["EXISTS a d"],
+        &["EXISTS b c"],
+        &["EXISTS a b"],
+    ];
+    for (group, key) in [(0, "b"), (8192, "a")] {
+        let mut author = cluster.connect(group_nodes(&cluster, group)[0]);
+        for (node, others) in (0..4).flat_map(|node| transactions.map(|lines| (node, lines))) {
+            let [first, second] = [(); 2].map(|()| {
+                count += 1;
+                let body = format!("return({count})");
+                assert_eq!(author.run(&format!("EVAL {body} 1 {key}")).int(), count);
+                let hash = format!("EVAL return(redis.sha1hex(ARGV[1])) 0 {body}");
+                author.run(&hash).text()
+            });
+            let query = format!("SCRIPT EXISTS {first} {unknown} {second}");
+            let reply = exec(&mut cluster.connect(node), &[&[&*query], others].concat());
+            assert!(reply.starts_with("[[:1 :0 :1]"), "{others:?}: {reply}");
+        }
+    }
+}
+
+#[test]
 fn a_prepared_part_runs_with_the_scripts_functions_and_permissions_of_its_prepare() {
     let mut cluster = Cluster::on_loopback(3, PATIENT).with_cores(&[3]);
     let [first, _, third] = three_groups(&mut cluster);
@@ -195,4 +228,22 @@ fn a_prepared_part_runs_with_the_scripts_functions_and_permissions_of_its_prepar
         ],
     );
     assert_eq!(format_reply(&admin.run("ACL USERS")), "[default]");
+}
+
+#[test]
+fn a_script_is_cached_once_a_forwarded_eval_ro_has_replied() {
+    let mut cluster = Cluster::on_loopback(4, PATIENT).with_cores(&[2]);
+    two_groups(&mut cluster);
+    let low = group_nodes(&cluster, 0);
+    for count in 0..200 {
+        let [mut author, mut asker] = [count, count + 1].map(|at| cluster.connect(low[at % 2]));
+        let body = format!("return({count})");
+        let hash = author.run(&format!("EVAL_RO return(redis.sha1hex(ARGV[1])) 0 {body}"));
+        assert_eq!(
+            author.run(&format!("EVAL_RO {body} 1 a")).int(),
+            count as i64
+        );
+        let query = format!("SCRIPT EXISTS {}", hash.text());
+        assert_eq!(format_reply(&asker.run(&query)), "[:1]");
+    }
 }

@@ -244,6 +244,24 @@ fn requests_for_another_group_stop_at_its_maxmemory() {
 }
 
 #[test]
+fn a_write_for_another_group_waits_for_the_memory_that_a_flush_frees() {
+    let (cluster, outside, _) = outside_and_inside();
+    let mut client = cluster.connect(outside);
+    // Small members take long to free.
+    let fill = "for i=1,20000 do redis.call('sadd',KEYS[1],string.rep('x',200)..i) end";
+    for write in ["SET {a}new 1", "EVAL redis.call('set',KEYS[1],1) 1 {a}new"] {
+        let is_full = (0..100).any(|n| {
+            let key = format!("{{a}}{n}");
+            client.send(&command(&["EVAL", fill, "1", &key])).unwrap();
+            matches!(client.reply().unwrap(), Value::Error(text) if text.contains("OOM"))
+        });
+        assert!(is_full);
+        let replies = client.pipeline(&["FLUSHALL", write]).unwrap();
+        assert!(!replies.iter().any(|one| one.is_error("")), "{replies:?}");
+    }
+}
+
+#[test]
 fn transactions_over_two_groups_stop_at_the_maxmemory_of_each() {
     let (cluster, outside, _) = outside_and_inside();
     // In the first request, each client has slots of its own, so no lock makes the transactions take turns.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 
@@ -10,14 +11,28 @@ use crate::base::config::{Consistency, Durability};
 use crate::base::sync::block_on;
 use crate::server::inprocess::{Call, Error};
 
-/// One map operation's overrides of the node's consistency and durability levels.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct LevelOverrides {
+/// The options of one map operation.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Options {
+    pub levels: Levels,
+    pub once: Option<Once>,
+}
+
+/// See [`Asked::once`].
+#[derive(Clone, Debug)]
+pub(super) struct Once {
+    pub key: Vec<u8>,
+    pub ttl: Duration,
+}
+
+/// Overrides of the node's consistency and durability levels.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub(super) struct Levels {
     consistency: Option<Consistency>,
     durability: Option<Durability>,
 }
 
-impl LevelOverrides {
+impl Levels {
     /// Applies the overrides to `call`.
     pub fn apply(self, mut call: Call) -> Call {
         if let Some(level) = self.consistency {
@@ -37,14 +52,14 @@ impl LevelOverrides {
 /// The same as for a [`Call`], and `WRONGTYPE` if the stored data does not match the map's types.
 ///
 /// # Cancel safety
-/// The same as for a [`Call`].
+/// The same as for a [`Call`]: a dropped write is applied whole or not at all, and holds up no other.
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Asked<T> {
-    overrides: LevelOverrides,
+    options: Options,
     state: OperationState<T>,
 }
 
-type StartFn<T> = Box<dyn FnOnce(LevelOverrides) -> BoxFuture<'static, Result<T, Error>> + Send>;
+type StartFn<T> = Box<dyn FnOnce(Options) -> BoxFuture<'static, Result<T, Error>> + Send>;
 
 enum OperationState<T> {
     NotStarted(Option<StartFn<T>>),
@@ -52,27 +67,34 @@ enum OperationState<T> {
 }
 
 impl<T> Asked<T> {
-    pub(super) fn new<F>(start: impl FnOnce(LevelOverrides) -> F + Send + 'static) -> Self
+    pub(super) fn new<F>(start: impl FnOnce(Options) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         Asked {
-            overrides: LevelOverrides::default(),
-            state: OperationState::NotStarted(Some(Box::new(|overrides| {
-                Box::pin(start(overrides))
-            }))),
+            options: Options::default(),
+            state: OperationState::NotStarted(Some(Box::new(|options| Box::pin(start(options))))),
         }
     }
 
     /// Sets the consistency level of the operation's reads.
     pub fn at(mut self, consistency: Consistency) -> Self {
-        self.overrides.consistency = Some(consistency);
+        self.options.levels.consistency = Some(consistency);
         self
     }
 
     /// Sets the durability level that the operation's writes must reach before it completes.
     pub fn with(mut self, durability: Durability) -> Self {
-        self.overrides.durability = Some(durability);
+        self.options.levels.durability = Some(durability);
+        self
+    }
+
+    /// Makes a write safe to repeat, as [`Call::once`] does: for `ttl`, the same operation with the same `key` changes
+    /// nothing, and returns the first result. A repeated [`Map::update`](super::Map::update) still calls its closure,
+    /// but discards the value. `key` is in the map's database. Reads ignore this option.
+    pub fn once(mut self, key: impl AsRef<[u8]>, ttl: Duration) -> Self {
+        let key = key.as_ref().to_vec();
+        self.options.once = Some(Once { key, ttl });
         self
     }
 
@@ -89,11 +111,11 @@ impl<T> Future for Asked<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let overrides = self.overrides;
+        let options = std::mem::take(&mut self.options);
         if let OperationState::NotStarted(start) = &mut self.state
             && let Some(start) = start.take()
         {
-            self.state = OperationState::Running(start(overrides));
+            self.state = OperationState::Running(start(options));
         }
         match &mut self.state {
             OperationState::Running(future) => future.as_mut().poll(context),
@@ -105,7 +127,7 @@ impl<T> Future for Asked<T> {
 impl<T> fmt::Debug for Asked<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Asked")
-            .field("levels", &self.overrides)
+            .field("options", &self.options)
             .finish_non_exhaustive()
     }
 }

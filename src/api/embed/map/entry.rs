@@ -76,8 +76,8 @@ where
     pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
         let mut modifiers = self.modifiers;
         self.map
-            .lazy_operation(self.key, |map, key, overrides| async move {
-                let changed = map.update_with_cas_retries(&key, overrides, |found| {
+            .lazy_operation(self.key, |map, key, store| async move {
+                let changed = map.run_update(store, key, move |found| {
                     Some(match found {
                         None => make(),
                         Some(mut value) => {
@@ -86,7 +86,10 @@ where
                         }
                     })
                 });
-                Ok(changed.await?.expect("the closure always returns a value"))
+                // Only the receipt of another update can lack a value.
+                let text =
+                    "MISMATCH this idempotency key belongs to another request; nothing was done";
+                changed.await?.ok_or_else(|| Error::Command(text.into()))
             })
     }
 }

@@ -1,8 +1,12 @@
-//! A typed, replicated map, stored as a Redis hash under one key.
+//! A typed, replicated map, stored as a Redis hash under one key, or with a key per entry.
 
 mod call;
 mod codec;
 mod entry;
+mod round;
+mod store;
+mod swap;
+mod updates;
 
 #[cfg(test)]
 mod tests;
@@ -18,26 +22,19 @@ use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use call::LevelOverrides;
+use call::Options;
+use store::{FIRST_CURSOR, Page, Store};
+use swap::Operation;
+use updates::{Outcome, modify};
 
-use crate::base::sync::block_on;
-use crate::server::inprocess::{Error, Reply};
+use crate::base::sync::{Mutex, block_on};
+use crate::server::inprocess::Error;
 
 use super::node::Node;
 
 pub use call::Asked;
 pub use codec::{Codec, CodecError, MessagePack};
 pub use entry::Entry;
-
-/// Compare-and-swap script for one field; returns 1 if it swapped. Its arguments are the field, the expected value and
-/// the new value. Each value takes two arguments: `1` and its bytes if it is present, or `0` and an empty string if it
-/// is absent.
-const CAS_SCRIPT: &str = "\
-local found = redis.call('HGET', KEYS[1], ARGV[1]) \
-if found ~= (ARGV[2] == '1' and ARGV[3]) then return 0 end \
-if ARGV[4] == '1' then redis.call('HSETEX', KEYS[1], 'KEEPTTL', 'FIELDS', 1, ARGV[1], ARGV[5]) \
-else redis.call('HDEL', KEYS[1], ARGV[1]) end \
-return 1";
 
 /// The `PhantomData` type of a map: it uses the type parameters without affecting `Send` and `Sync`.
 type TypeMarker<K, V, C> = fn() -> (K, V, C);
@@ -78,10 +75,15 @@ type TypeMarker<K, V, C> = fn() -> (K, V, C);
 /// encoded with [`MessagePack`] or another [`Codec`]. Because the map is a single Redis key, it is not spread over the
 /// node's cores. Operations are O(1) unless documented otherwise.
 ///
+/// At `maxmemory`, the eviction policy ranks the map like any key, but takes only a few entries at a time: random ones,
+/// and among them those that expire first. For the policy to rank each entry, use [`Map::key_per_entry`].
+///
 /// A `Map` is a handle: it is cheap to clone, and keeps the node running.
 pub struct Map<K, V, C = MessagePack> {
     node: Node,
     name: Arc<[u8]>,
+    /// See [`Map::key_per_entry`].
+    database: Option<usize>,
     type_marker: PhantomData<TypeMarker<K, V, C>>,
 }
 
@@ -95,6 +97,7 @@ impl Node {
         Map {
             node: self.clone(),
             name: name.as_bytes().into(),
+            database: None,
             type_marker: PhantomData,
         }
     }
@@ -112,8 +115,23 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
-            Ok(map.fetch(&key, overrides).await?.1)
+        self.lazy_operation(self.encode_key(key), |map, key, store| async move {
+            map.decode_stored(store.get(&key).await?.as_deref())
+        })
+    }
+
+    /// Returns the values of several keys at one instant, in their order. O(keys).
+    pub fn get_many<'k, Q>(&self, keys: impl IntoIterator<Item = &'k Q>) -> Asked<Vec<Option<V>>>
+    where
+        K: Borrow<Q>,
+        Q: Serialize + ?Sized + 'k,
+    {
+        self.lazy_operation(self.encode_keys(keys), |map, keys, store| async move {
+            let values = store.get_many(&keys).await?;
+            values
+                .iter()
+                .map(|value| map.decode_stored(value.as_deref()))
+                .collect()
         })
     }
 
@@ -123,34 +141,37 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
-            let reply = map.execute("HEXISTS", &[&key], overrides).await?;
-            Ok(reply.as_int() == Some(1))
+        self.lazy_operation(self.encode_key(key), |_, key, store| async move {
+            store.contains(&key).await
         })
     }
 
     /// Sets the value of a key, without expiry. Returns whether the key is new.
     pub fn insert(&self, key: &K, value: &V) -> Asked<bool> {
-        self.lazy_operation(
-            self.encode_entry(key, value),
-            |map, (key, value), overrides| async move {
-                let reply = map.execute("HSET", &[&key, &value], overrides).await?;
-                Ok(reply.as_int() == Some(1))
-            },
-        )
+        let entry = self.encode_entry(key, value);
+        self.lazy_operation(entry, |_, (key, value), store| async move {
+            store.insert(&key, &value).await
+        })
     }
 
     /// Sets the value of a key, with `time` as its TTL (millisecond precision).
     pub fn insert_for(&self, key: &K, value: &V, time: Duration) -> Asked<()> {
-        self.lazy_operation(
-            self.encode_entry(key, value),
-            move |map, (key, value), overrides| async move {
-                let ms = time.as_millis().to_string();
-                let args: [&[u8]; 6] = [b"PX", ms.as_bytes(), b"FIELDS", b"1", &key, &value];
-                map.execute("HSETEX", &args, overrides).await?;
-                Ok(())
-            },
-        )
+        let entry = self.encode_entry(key, value);
+        self.lazy_operation(entry, move |_, (key, value), store| async move {
+            store.insert_for(&key, &value, time).await
+        })
+    }
+
+    /// Sets the values of several keys in one atomic write, without expiry. O(entries).
+    pub fn insert_many(
+        &self,
+        entries: impl IntoIterator<Item = (impl Borrow<K>, impl Borrow<V>)>,
+    ) -> Asked<()> {
+        let entries = entries.into_iter();
+        let entries = entries.map(|(key, value)| self.encode_entry(key.borrow(), value.borrow()));
+        self.lazy_operation(entries.collect(), |_, entries, store| async move {
+            store.insert_many(entries).await
+        })
     }
 
     /// Makes a key expire after `time` (millisecond precision). Returns whether the key exists.
@@ -159,62 +180,67 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_operation(
-            self.encode_key(key),
-            move |map, key, overrides| async move {
-                let ms = time.as_millis().to_string();
-                let args: [&[u8]; 4] = [ms.as_bytes(), b"FIELDS", b"1", &key];
-                let reply = map.execute("HPEXPIRE", &args, overrides).await?;
-                Ok(reply.items().first().and_then(Reply::as_int) > Some(0))
-            },
-        )
+        self.lazy_operation(self.encode_key(key), move |_, key, store| async move {
+            store.expire(&key, time).await
+        })
     }
 
-    /// Removes a key and returns its value.
+    /// Removes a key and returns its value. A value of another type stays; [`Map::remove_many`] removes any.
     pub fn remove<Q>(&self, key: &Q) -> Asked<Option<V>>
     where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
-            let reply = map
-                .execute("HGETDEL", &[b"FIELDS", b"1", &key], overrides)
-                .await?;
-            let found = reply.items().first().and_then(Reply::as_bytes);
-            found.map(|bytes| map.decode_value(bytes)).transpose()
+        self.lazy_operation(self.encode_key(key), |map, key, store| async move {
+            let decoder = map.clone();
+            let step = move |found: Option<&[u8]>| Ok((None, decoder.decode_stored(found)?));
+            match modify(store, key, Operation::Remove, step).await? {
+                Outcome::Ran(value) => Ok(value),
+                Outcome::Repeated(before) => map.decode_stored(before.as_deref()),
+            }
+        })
+    }
+
+    /// Removes several keys in one atomic write, without reading their values. Returns how many existed. O(keys).
+    pub fn remove_many<'k, Q>(&self, keys: impl IntoIterator<Item = &'k Q>) -> Asked<usize>
+    where
+        K: Borrow<Q>,
+        Q: Serialize + ?Sized + 'k,
+    {
+        self.lazy_operation(self.encode_keys(keys), |_, keys, store| async move {
+            store.remove_many(&keys).await
         })
     }
 
     /// Returns the number of keys.
     pub fn len(&self) -> Asked<usize> {
-        self.lazy_operation(Ok(()), |map, (), overrides| async move {
-            let reply = map.execute("HLEN", &[], overrides).await?;
-            Ok(reply.as_int().unwrap_or(0) as usize)
+        self.lazy_operation(Ok(()), |_, (), store| async move {
+            store.count(usize::MAX).await
         })
     }
 
     /// Returns whether the map is empty.
     pub fn is_empty(&self) -> Asked<bool> {
-        self.lazy_operation(Ok(()), |map, (), overrides| async move {
-            let reply = map.execute("HLEN", &[], overrides).await?;
-            Ok(reply.as_int() == Some(0))
+        self.lazy_operation(Ok(()), |_, (), store| async move {
+            Ok(store.count(1).await? == 0)
         })
     }
 
     /// Removes all keys. Their memory is freed in the background, which takes O(keys).
     pub fn clear(&self) -> Asked<()> {
-        self.lazy_operation(Ok(()), |map, (), overrides| async move {
-            map.execute("UNLINK", &[], overrides).await?;
-            Ok(())
-        })
+        self.lazy_operation(Ok(()), |_, (), store| async move { store.clear().await })
     }
 
     /// Atomically inserts, updates or removes a key. `change` maps the current value to the new one, where `None` means
     /// that the key is absent. If a concurrent write changes the value first, `change` is called again. Returns the new
     /// value.
     ///
+    /// A node combines the concurrent updates of a key into one write. So `change` may run on the thread of another
+    /// caller. It must not wait for another update, nor take a lock that another caller of one may hold.
+    ///
     /// # Errors
-    /// The same as for a [`Call`](crate::Call). After [`Error::Uncertain`], the change may have been applied.
+    /// The same as for a [`Call`](crate::Call). After [`Error::Uncertain`], the change may have been applied, so retry
+    /// only with [`Asked::once`].
     pub fn update<Q>(
         &self,
         key: &Q,
@@ -224,8 +250,8 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
-            map.update_with_cas_retries(&key, overrides, change).await
+        self.lazy_operation(self.encode_key(key), |map, key, store| {
+            map.run_update(store, key, change)
         })
     }
 
@@ -237,19 +263,20 @@ where
         Q: Serialize + ?Sized,
         V: PartialEq,
     {
-        self.lazy_operation(self.encode_key(key), |map, key, overrides| async move {
+        self.lazy_operation(self.encode_key(key), |map, key, store| async move {
             let new = new.map(|value| map.encode_value(&value)).transpose()?;
-            loop {
-                let (before, value) = map.fetch(&key, overrides).await?;
-                if value != expected {
-                    return Ok(false);
-                }
-                if map
-                    .compare_and_swap(&key, before, new.clone(), overrides)
-                    .await?
-                {
-                    return Ok(true);
-                }
+            let expected = Mutex::new(expected);
+            let matches = Arc::new(move |found: Option<&[u8]>| {
+                Ok(map.decode_stored(found)? == *expected.lock())
+            });
+            let matches_in_step = matches.clone();
+            let step = move |found: Option<&[u8]>| match matches_in_step(found)? {
+                true => Ok((new.clone(), true)),
+                false => Ok((found.map(<[u8]>::to_vec), false)),
+            };
+            match modify(store, key, Operation::CompareAndSet, step).await? {
+                Outcome::Ran(has_matched) => Ok(has_matched),
+                Outcome::Repeated(before) => matches(before.as_deref()),
             }
         })
     }
@@ -274,7 +301,7 @@ where
     /// The async version of [`Map::iter`].
     pub fn stream(&self) -> impl Stream<Item = Result<(K, V), Error>> + Send + use<K, V, C> {
         let map = self.clone();
-        let pages = stream::try_unfold(Some(b"0".to_vec()), move |cursor| {
+        let pages = stream::try_unfold(Some(FIRST_CURSOR.to_vec()), move |cursor| {
             let map = map.clone();
             async move {
                 match cursor {
@@ -289,22 +316,12 @@ where
     }
 
     /// Returns one page of entries, and the next cursor if there are more.
-    async fn scan_page(&self, cursor: &[u8]) -> Result<(Vec<(K, V)>, Option<Vec<u8>>), Error> {
-        let args: [&[u8]; 3] = [cursor, b"COUNT", b"256"];
-        let reply = self
-            .execute("HSCAN", &args, LevelOverrides::default())
-            .await?;
-        let [next, found] = reply.items() else {
-            unreachable!("HSCAN returns a cursor and fields");
-        };
-        let bytes = |reply: &'_ Reply| reply.as_bytes().unwrap_or_default().to_vec();
-        let pairs = found.items().as_chunks::<2>().0.iter();
-        let pairs = pairs.map(|[key, value]| {
-            let (key, value) = (bytes(key), bytes(value));
-            Ok((self.decode_key(&key)?, self.decode_value(&value)?))
-        });
-        let next = Some(bytes(next)).filter(|next| next != b"0");
-        Ok((pairs.collect::<Result<_, Error>>()?, next))
+    async fn scan_page(&self, cursor: &[u8]) -> Result<Page<(K, V)>, Error> {
+        let (entries, next) = self.store(Options::default())?.scan(cursor).await?;
+        let entries = entries
+            .iter()
+            .map(|(key, value)| Ok((self.decode_key(key)?, self.decode_value(value)?)));
+        Ok((entries.collect::<Result<_, Error>>()?, next))
     }
 
     /// Returns a handle that uses the codec `D`. A map must use the same codec for its entire lifetime.
@@ -312,89 +329,73 @@ where
         Map {
             node: self.node,
             name: self.name,
+            database: self.database,
             type_marker: PhantomData,
         }
+    }
+
+    /// Returns a handle to the map of this name that stores each entry as a string in `database`, under the key
+    /// `name:key`, with a backslash before each colon in the name. The map owns all strings with that prefix. It is spread over all cores and groups, and the eviction policy ranks each entry. In return,
+    /// [`len`](Map::len), [`is_empty`](Map::is_empty), [`clear`](Map::clear) and iteration scan the whole database, and
+    /// are not atomic.
+    ///
+    /// This is the only kind of map in an eventual database, so every map is of this kind if database 0 is one. There an
+    /// update is atomic only among those of the same node: of concurrent ones on two nodes, the later wins.
+    pub fn key_per_entry(self, database: usize) -> Self {
+        Map {
+            database: Some(database),
+            ..self
+        }
+    }
+
+    fn store(&self, options: Options) -> Result<Store, Error> {
+        Store::new(self.node.clone(), self.name.clone(), self.database, options)
     }
 
     /// Builds a future that runs `work` with `args` on a clone of this handle when it is first polled.
     fn lazy_operation<T, A, F>(
         &self,
         args: Result<A, Error>,
-        work: impl FnOnce(Self, A, LevelOverrides) -> F + Send + 'static,
+        work: impl FnOnce(Self, A, Store) -> F + Send + 'static,
     ) -> Asked<T>
     where
         A: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let map = self.clone();
-        Asked::new(move |overrides| async move { work(map, args?, overrides).await })
+        Asked::new(move |options| async move {
+            let store = map.store(options)?;
+            work(map, args?, store).await
+        })
     }
 
-    async fn execute(
-        &self,
-        command: &str,
-        args: &[&[u8]],
-        overrides: LevelOverrides,
-    ) -> Result<Reply, Error> {
-        let words = [command.as_bytes(), &self.name].into_iter();
-        overrides
-            .apply(self.node.execute(words.chain(args.iter().copied())))
-            .await
-    }
-
-    /// Returns a key's stored bytes and decoded value.
-    async fn fetch(
-        &self,
-        key: &[u8],
-        overrides: LevelOverrides,
-    ) -> Result<(Option<Vec<u8>>, Option<V>), Error> {
-        let reply = self.execute("HGET", &[key], overrides).await?;
-        let bytes = reply.as_bytes().map(<[u8]>::to_vec);
-        let value = bytes.as_deref().map(|bytes| self.decode_value(bytes));
-        let value = value.transpose()?;
-        Ok((bytes, value))
-    }
-
-    async fn update_with_cas_retries(
-        &self,
-        key: &[u8],
-        overrides: LevelOverrides,
-        mut change: impl FnMut(Option<V>) -> Option<V>,
+    async fn run_update(
+        self,
+        store: Store,
+        key: Vec<u8>,
+        mut change: impl FnMut(Option<V>) -> Option<V> + Send + 'static,
     ) -> Result<Option<V>, Error> {
-        loop {
-            let (before, value) = self.fetch(key, overrides).await?;
-            let value = change(value);
-            let after = value
-                .as_ref()
-                .map(|value| self.encode_value(value))
-                .transpose()?;
-            if before == after || self.compare_and_swap(key, before, after, overrides).await? {
-                return Ok(value);
-            }
+        let map = self.clone();
+        let step = move |found: Option<&[u8]>| {
+            let value = change(map.decode_stored(found)?);
+            let encoded = value.as_ref().map(|value| map.encode_value(value));
+            Ok((encoded.transpose()?, value))
+        };
+        match modify(store, key, Operation::Update, step).await? {
+            Outcome::Ran(value) => Ok(value),
+            Outcome::Repeated(after) => self.decode_stored(after.as_deref()),
         }
     }
 
-    async fn compare_and_swap(
+    fn encode_keys<'k, Q: Serialize + ?Sized + 'k>(
         &self,
-        key: &[u8],
-        before: Option<Vec<u8>>,
-        after: Option<Vec<u8>>,
-        overrides: LevelOverrides,
-    ) -> Result<bool, Error> {
-        let presence = |value: &Option<Vec<u8>>| if value.is_some() { b"1" } else { b"0" };
-        let args: [&[u8]; 9] = [
-            b"EVAL",
-            CAS_SCRIPT.as_bytes(),
-            b"1",
-            &self.name,
-            key,
-            presence(&before),
-            before.as_deref().unwrap_or_default(),
-            presence(&after),
-            after.as_deref().unwrap_or_default(),
-        ];
-        let reply = overrides.apply(self.node.execute(args)).await?;
-        Ok(reply.as_int() == Some(1))
+        keys: impl IntoIterator<Item = &'k Q>,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        keys.into_iter().map(|key| self.encode_key(key)).collect()
+    }
+
+    fn decode_stored(&self, stored: Option<&[u8]>) -> Result<Option<V>, Error> {
+        stored.map(|bytes| self.decode_value(bytes)).transpose()
     }
 
     fn encode_key<Q: Serialize + ?Sized>(&self, key: &Q) -> Result<Vec<u8>, Error> {
@@ -436,6 +437,7 @@ impl<K, V, C> Clone for Map<K, V, C> {
         Map {
             node: self.node.clone(),
             name: self.name.clone(),
+            database: self.database,
             type_marker: PhantomData,
         }
     }

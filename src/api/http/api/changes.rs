@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Interval, interval};
 
 use crate::api::embed::Changes;
-use crate::api::http::body::ChunkSource;
+use crate::api::http::body::{ChunkSource, ResponseBody};
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
@@ -32,8 +32,12 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// The response header with the oldest log index that the feed still retains. Sent with status 410 (Gone).
 const FIRST_INDEX_HEADER: HeaderName = HeaderName::from_static("quorate-first");
 
-/// Streams changes from the log index `from`, or from now on. Requires permission for `SCAN`. Keys are filtered by the
-/// user's permissions at the time of sending.
+/// The feed's permission is the ACL rule `+scan|changes`, which `+scan` includes. It allows `SCAN` only with this cursor,
+/// which is invalid, so it lists no keys.
+const PERMISSION_ARGUMENT: &[u8] = b"changes";
+
+/// Streams changes from the log index `from`, or from now on. Keys are filtered by the user's permissions at the time
+/// of sending.
 pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let from = query.take_parsed("from", "a log index", |text| text.parse::<u64>().ok())?;
@@ -48,9 +52,11 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
     let from = last_id.map(|index| index.saturating_add(1)).or(from);
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
-    // The `SCAN` below only checks that the user may run it; its reply is ignored.
     session.set_name(TOOL_CLIENT_NAME).await?;
-    session.execute(&["SCAN", "0", "COUNT", "1"]).await?;
+    // This read checks that the node serves data, and lets it catch up. Its reply is ignored.
+    let read = session.execute_without_acl(&["SCAN", "0", "COUNT", "1"]);
+    read.authorized_by(&[b"SCAN", PERMISSION_ARGUMENT]).await?;
+    let permit = request.state.admit_long_request()?;
     if scope.is_none() && session.answers_for_other_groups().await? {
         return Err(HttpError::bad_request(
             "the feed covers only one group, but keyspace-scope is cluster: add scope=group, and read one feed per group",
@@ -74,26 +80,26 @@ pub async fn stream_changes(request: ApiRequest<'_>) -> HttpResult {
         changes,
         keepalive_timer: interval(Duration::from_secs(HTTP_KEEPALIVE_INTERVAL_S)),
     };
-    let mut first = Some(first).filter(|sets| !sets.is_empty());
+    let mut first = Some(first);
     let chunks: ChunkSource = Box::new(move |context| {
         let batch = match first.take() {
             Some(sets) => Some(Ok(sets)),
             None => ready!(stream.poll(context)),
         };
-        // End the stream once the user is deleted or disabled, or loses permission for `SCAN`.
+        // End the stream once the user is deleted or disabled, or loses the permission.
         let shown = batch
-            .zip(current_user().filter(may_scan))
-            .map(|(batch, user)| format_events(batch, &user));
+            .zip(current_user().filter(may_read_feed))
+            .map(|(batch, user)| format_events(batch, stream.changes.last_batch_index(), &user));
         Poll::Ready(shown.map(Bytes::from))
     });
-    Ok(ok_response("text/event-stream", chunks))
+    let body = ResponseBody::from(chunks).with_permit(permit);
+    Ok(ok_response("text/event-stream", body))
 }
 
-/// Whether the user may run `SCAN`.
-fn may_scan(user: &Arc<User>) -> bool {
+fn may_read_feed(user: &Arc<User>) -> bool {
     let scan = built_in_command("scan").id;
     let mut selectors = user.selectors().iter();
-    selectors.any(|selector| selector.may_run(scan, None))
+    selectors.any(|selector| selector.may_run(scan, Some(PERMISSION_ARGUMENT)))
 }
 
 struct ChangeStream {
@@ -121,8 +127,13 @@ fn position_json(position: u64) -> Value {
     }
 }
 
-/// Formats the changes that `user` may see as server-sent events.
-fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
+/// Formats the changes that `user` may see as server-sent events. An empty batch becomes the id `last_index`, so that a
+/// client can resume even before its first change.
+fn format_events(
+    batch: Result<Vec<ChangeSet>, Gone>,
+    last_index: Option<u64>,
+    user: &User,
+) -> String {
     let sets = match batch {
         Ok(sets) => sets,
         Err(gap) => {
@@ -152,8 +163,9 @@ fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
         }
         text.push('\n');
     }
-    match text.is_empty() {
-        true => ":\n\n".into(),
-        false => text,
+    match last_index {
+        _ if !text.is_empty() => text,
+        Some(index) => format!("id: {index}\n\n"),
+        None => ":\n\n".into(),
     }
 }

@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 
 use crate::api::embed::Reply;
+use crate::api::http::body::ResponseBody;
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_KEYS_PER_PAGE_MAX;
 use crate::api::http::query::RequestOptions;
-use crate::api::http::response::{HttpError, HttpResult, json_response};
+use crate::api::http::response::{HttpError, HttpResult, ok_response};
 use crate::api::http::session::HttpSession;
 use crate::command::session::CONSOLE_CLIENT_NAME;
 use crate::data::value::CustomType;
@@ -76,7 +77,9 @@ pub async fn list_keys(request: ApiRequest<'_>) -> HttpResult {
         .filter(|name| may_see(name))
         .map(|name| json::from_bytes(name.to_vec()));
     let names: Vec<Value> = names.collect();
-    Ok(json_response(
-        &json!({ "cursor": next.as_str(), "keys": names }),
-    ))
+    let page = json!({ "cursor": next.as_str(), "keys": names }).to_string();
+    let reservation = request.state.body_budget.empty_reservation();
+    let body = ResponseBody::from(page.into_bytes());
+    let body = body.with_reservation(reservation.into())?;
+    Ok(ok_response("application/json", body))
 }

@@ -2,6 +2,7 @@
 
 mod changes;
 mod command;
+mod command_body;
 mod key;
 mod keys;
 mod subscribe;
@@ -17,7 +18,7 @@ use super::session::HttpSession;
 use super::state::HttpState;
 
 pub use changes::stream_changes;
-pub use command::{execute_commands, execution_permit, reply_response, result_json};
+pub use command::execute_commands;
 pub use key::{KEY_PATH_PREFIX, handle_key};
 pub use keys::list_keys;
 pub use subscribe::subscribe;

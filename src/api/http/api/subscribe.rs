@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::time::{Interval, interval};
 
 use crate::api::embed::Reply;
-use crate::api::http::body::ChunkSource;
+use crate::api::http::body::{ChunkSource, ResponseBody};
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_KEEPALIVE_INTERVAL_S;
 use crate::api::http::query::RequestOptions;
@@ -41,6 +41,7 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     }
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
+    let permit = request.state.admit_long_request()?;
     let commands = [(&b"SUBSCRIBE"[..], &channels), (b"PSUBSCRIBE", &patterns)];
     let commands = commands.into_iter().filter(|(_, names)| !names.is_empty());
     let commands = commands.map(|(name, names)| {
@@ -71,7 +72,8 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
         }
     }
     let chunks: ChunkSource = Box::new(move |context| subscriber.poll_events(context));
-    Ok(ok_response("text/event-stream", chunks))
+    let body = ResponseBody::from(chunks).with_permit(permit);
+    Ok(ok_response("text/event-stream", body))
 }
 
 /// A subscribed RESP connection to the node.
@@ -120,7 +122,10 @@ fn format_event(message: Reply) -> String {
     let Reply::Array(parts) = message else {
         return ":\n\n".into();
     };
-    let parts: Vec<Value> = parts.into_iter().map(json::from_reply).collect();
+    let parts = Vec::from_iter(parts.into_iter().map(|part| match part {
+        Reply::Bytes(bytes) => json::from_bytes(bytes),
+        _ => Value::Null,
+    }));
     let data = match &parts[..] {
         [_, channel, message] => json!({ "channel": channel, "message": message }),
         [_, pattern, channel, message] => {

@@ -112,7 +112,7 @@ fn precondition_failed() -> HttpError {
 
 /// Formats a version as an `ETag`.
 pub fn format_etag(version: i64) -> String {
-    format!("\"{version}\"")
+    ["\"", itoa::Buffer::new().format(version), "\""].concat()
 }
 
 #[cfg(test)]

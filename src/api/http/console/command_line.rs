@@ -11,20 +11,21 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::embed::{Reply, Session};
-use crate::api::http::api::{ApiRequest, execution_permit, reply_response, result_json};
+use crate::api::embed::{Error, Session};
+use crate::api::http::api::ApiRequest;
 use crate::api::http::auth::ClaimedIdentity;
 use crate::api::http::body::{check_json_content_type, read_body};
-use crate::api::http::connection_commands::{Command, Effect, unsupported_error};
+use crate::api::http::connection_commands::{Effect, may_block, unsupported_error};
 use crate::api::http::json;
 use crate::api::http::limits::HTTP_SESSION_BYTES_MAX;
 use crate::api::http::query::RequestOptions;
+use crate::api::http::replies::{Replies, write_outcome};
 use crate::api::http::response::{HttpError, HttpResult, json_response};
-use crate::api::http::session::{HttpSession, NO_PASSWORD, ResponsePops};
+use crate::api::http::session::{HttpSession, NO_PASSWORD};
 use crate::api::http::session_table::{Owner, SessionId};
 use crate::api::http::state::HttpState;
 use crate::base::error::Unavailable;
-use crate::net::resp::split_inline;
+use crate::net::resp::{OwnedArgs, split_inline};
 use crate::server::inprocess::SessionState;
 
 const SESSION_HEADER: HeaderName = HeaderName::from_static("quorate-session");
@@ -72,32 +73,42 @@ pub async fn run_line(request: ApiRequest<'_>) -> HttpResult {
         sessions.borrow_mut().remove(id, &owner);
         return Err(ended_error());
     }
-    let (mut is_quit, pops) = (false, ResponsePops::default());
-    let mut body = match parse_line(state, &owner, &line.text) {
-        Err(error) => error.json(),
+    let (mut is_quit, mut replies) = (false, Replies::new(state));
+    match parse_line(state, &owner, &line.text) {
+        Err(error) => replies.text.push_value(&error.json()),
         // The session began as the page's user, so that is where it returns to, and not to the default user.
         Ok((_, Effect::Reset)) => {
             session = fresh;
-            result_json(Ok(Reply::Status("RESET".into())))
+            replies.text.push_value(&json!({ "result": "RESET" }));
         }
         Ok((_, Effect::Quit)) => {
             is_quit = true;
-            result_json(Ok(Reply::Status("OK".into())))
+            replies.text.push_value(&json!({ "result": "OK" }));
         }
         Ok((command, _)) => {
-            let _permit = execution_permit(state, std::slice::from_ref(&command)).await;
-            result_json(pops.await_reply(session.execute(&command)).await)
+            let permit = may_block(command.args()).then(|| state.admit_long_request());
+            let reply = match &permit {
+                Some(Err(reason)) => Err(Error::from_unavailable(reason)),
+                _ => (replies.append_result(session.execute(command.args().iter_from(0)))).await,
+            };
+            if let Err(error) = reply {
+                write_outcome(&mut replies.text, Err(error));
+            }
         }
-    };
+    }
     let current = usable_state(&session, &owner).await.filter(|_| !is_quit);
     let mut sessions = sessions.borrow_mut();
     match current {
         Some(current) if sessions.put_back(id, session, Instant::now()) => {
-            body["state"] = state_json(current);
+            // The state becomes the object's last member.
+            replies.text.bytes.pop();
+            replies.text.bytes.extend_from_slice(b",\"state\":");
+            replies.text.push_value(&state_json(current));
+            replies.text.bytes.push(b'}');
         }
         _ => sessions.remove(id, &owner),
     }
-    reply_response(state, body.to_string(), pops)
+    replies.into_response()
 }
 
 /// Returns who has sent the request, and a new session of that user.
@@ -120,14 +131,15 @@ fn parse_line(
     state: &HttpState,
     owner: &Owner,
     text: &str,
-) -> Result<(Command, Effect), HttpError> {
+) -> Result<(OwnedArgs, Effect), HttpError> {
     let command = split_inline(text.as_bytes())
+        .map(OwnedArgs::new)
         .ok_or_else(|| HttpError::bad_request("unbalanced quotes in request"))?;
     let has_no_password = |name: &[u8]| {
         let users = state.node.users();
         users.get(name).is_some_and(|user| user.is_open())
     };
-    match Effect::of(&command) {
+    match Effect::of(command.args()) {
         (name, Effect::Unsupported(instead)) => Err(unsupported_error(name, instead)),
         (_, Effect::Login(user)) if !owner.is_local && has_no_password(&user) => {
             Err(HttpError::from_result(format!("NOAUTH {NO_PASSWORD}")))

@@ -289,7 +289,11 @@ pub(super) fn hsetex<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     }
     let limits = context.catalog.encodings();
     let mut effects = ExpiryEvents::default();
+    let is_map = context.is_map_write;
     let mut hash = context.change_or_create(key, Hash::default)?;
+    if is_map {
+        hash.mark_as_map();
+    }
     for (field, value) in request.field_value_pairs() {
         hash.remove_if_expired(field, now_ms);
         hash.insert(field, value, limits);

@@ -36,7 +36,11 @@ fn set_fields(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<u
         hash.set_expiry(field, None);
         is_new
     };
+    let is_map = context.is_map_write;
     let fill = |hash: &mut Hash| {
+        if is_map {
+            hash.mark_as_map();
+        }
         let fields = (2..args.len()).step_by(2);
         fields.filter(|arg_index| set(hash, *arg_index)).count()
     };
@@ -114,6 +118,16 @@ pub(super) fn hdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         context.remove(key);
     }
     Ok(Reply::count(removed))
+}
+
+/// `__hevict key field ..`: an internal command that the leader proposes to evict entries of a typed map. Unlike
+/// `HDEL`, it does not count as an access, which would protect the other entries.
+pub(super) fn evict_fields<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
+    let key = args.get(1);
+    if !context.peek::<Hash>(key)?.is_some_and(Hash::is_map) {
+        return Ok(Reply::Int(0));
+    }
+    context.keeping_access_clock(key, |context| hdel(context, args).map(Reply::into_owned))
 }
 
 pub(super) fn hexists<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {

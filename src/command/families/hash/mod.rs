@@ -7,7 +7,11 @@ mod request;
 
 pub(in crate::command) use expiry::remove_expired_fields;
 
+use crate::catalog::Feature;
 use crate::command::spec::{Flags, Group, Spec};
+
+/// Id of the internal command `__hevict`, which the leader proposes through Raft to evict entries of a typed map.
+pub const EVICT_FIELDS_ID: u16 = 249;
 
 /// Builds the default spec (command table entry) for a command whose only key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
@@ -203,5 +207,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         complexity: "O(N) for N fields given",
         summary: "Removes the given hash fields and replies with what they held.",
         ..spec(227, "hgetdel", -5, Flags::WRITE_FAST)
+    },
+    Spec {
+        handler: Some(fields::evict_fields),
+        since: "0.4.0",
+        version: Feature::EvictableMaps.version(),
+        complexity: "O(N) for N fields given",
+        summary: "Evicts entries of a typed map; proposed by the leader.",
+        ..spec(EVICT_FIELDS_ID, "__hevict", -3, Flags::WRITE_FAST)
     },
 ];

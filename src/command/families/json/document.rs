@@ -6,8 +6,7 @@ use crate::data::value::Json;
 use crate::data::value::json::{Budget, Content, Parsed, Path, PathError};
 use crate::net::resp::{Args, Error};
 
-/// Like Redis' errors for malformed paths and values, this one has no code.
-pub(super) const NOT_A_DOCUMENT: Error = Error::from_static("Existing key has wrong Redis type");
+pub(super) const NOT_A_DOCUMENT: Error = Error::NOT_A_DOCUMENT;
 pub(super) const NO_SUCH_KEY: Error =
     Error::from_static("ERR could not perform this operation on a key that doesn't exist");
 pub(super) const NO_SUCH_PATH: Error = Error::from_static("ERR Path does not exist");

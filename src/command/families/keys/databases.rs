@@ -3,7 +3,7 @@
 
 use crate::base::limits::DATABASES;
 use crate::catalog::Feature;
-use crate::command::context::{Context, MIXED_CONSISTENCY_MODES};
+use crate::command::context::{Context, MIXED_CONSISTENCY_MODES, NESTED_FLUSHALL_UNSUPPORTED};
 use crate::command::spec::Outcome;
 use crate::net::resp::{Args, Error, Reply};
 
@@ -21,12 +21,22 @@ pub(super) fn flushdb<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 
 pub(super) fn flushall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     check_flush_args(args)?;
+    if context.in_script
+        && context.catalog.eventually_consistent_db_mask() != 0
+        && context.supports(Feature::CompleteFlushall)
+        && !context.is_from_source()
+    {
+        return Err(NESTED_FLUSHALL_UNSUPPORTED);
+    }
     (0..DATABASES).for_each(|db| clear_database(context, db));
     Ok(Reply::Ok)
 }
 
 /// `SYNC` and `ASYNC` are accepted and have no visible effect.
-fn check_flush_args(args: Args<'_>) -> Result<(), Error> {
+///
+/// # Errors
+/// There is any other argument.
+pub fn check_flush_args(args: Args<'_>) -> Result<(), Error> {
     let is_valid = match args.len() {
         1 => true,
         2 => args.is(1, "sync") || args.is(1, "async"),

@@ -8,7 +8,7 @@ use crate::command::expiry::invalid_time_error;
 use crate::command::mutation;
 use crate::command::spec::Outcome;
 use crate::data::rdb::{
-    ModuleId, RdbFormat, append_footer, custom_load_error, min_version_for_payload,
+    ModuleId, RdbFormat, append_footer, custom_load_error, custom_type_of, min_version_for_payload,
     read_value_with_rules, strip_footer, write_value,
 };
 use crate::data::value::{ByteReader, Value, ValueRef};
@@ -47,6 +47,14 @@ fn decode_payload(dump: &[u8], context: &Context<'_>) -> Result<Value, Error> {
     let is_module_type = ModuleId::of_content(content).is_some_and(|id| id != ModuleId::CUSTOM);
     if is_module_type && !context.supports(Feature::ModuleTypes) {
         return Err(BAD_FORMAT_ERROR);
+    }
+    if let Some((name, version)) = custom_type_of(content)
+        && context.catalog.deployed_type_version(&name) < Some(version)
+    {
+        return Err(Error::new(format!(
+            "ERR a value of the type '{}' of an application, in a version that not every member has registered",
+            name.escape_debug()
+        )));
     }
     let limits = context.catalog.encodings();
     let value = read_value_with_rules(content, rdb_format, limits, stream::rules(context));

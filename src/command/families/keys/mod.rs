@@ -18,13 +18,14 @@ mod sort;
 mod specs;
 mod ttl;
 
+pub use databases::check_flush_args;
 pub(in crate::command) use dump::{dump_payload_as, write_restore_mutation};
 pub use object::reads_access_clock;
 pub(in crate::command) use scan::{ScanOptions, combine_scan_parts, random_entry};
 pub use scan::{cursor_at, merge_scan_parts, position_of_cursor};
 pub use shard_scan::{shard_for_cursor, spec_at_version};
-pub use specs::{EVICT_ID, EXPIRE_ID, TOUCH_ID};
-pub(in crate::command) use specs::{RESTORE_IDS, SPECS};
+pub(in crate::command) use specs::SPECS;
+pub use specs::{EVICT_ID, EXPIRE_ID, RESTORE_IDS, TOUCH_ID};
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;

@@ -115,9 +115,14 @@ pub(super) fn refcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
 }
 
 pub(super) fn version<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
-    let catalog = context.catalog;
+    let (context, catalog) = (&*context, context.catalog);
     reply_for_key(context, args, |entry| {
-        let version = catalog.client_visible_version(entry.key(), entry.version());
+        let database = context.dataset.database_of(context.db, entry.key());
+        let version = match context.supports(Feature::SwappedVersions) {
+            true => database.version_of_entry(entry),
+            false => entry.version(),
+        };
+        let version = catalog.client_visible_version(entry.key(), version);
         Ok(Reply::Int(version as i64))
     })
 }

@@ -13,6 +13,7 @@ use crate::base::glob;
 use crate::base::limits::SCAN_SHARD_KEYS_MIN;
 use crate::catalog::Feature;
 use crate::command::context::{Context, LocalShard, Rng};
+use crate::command::long_scan::ScanProgress;
 use crate::command::spec::Outcome;
 use crate::data::keyspace::{EntryRef, SCAN_POSITION_BITS};
 use crate::net::resp::{Args, Error, Reply, parse_int};
@@ -67,8 +68,9 @@ fn is_visible(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
 
 pub(super) fn keys<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let pattern = glob::Pattern::new(args.get(1), false)?;
-    let context = &*context;
+    let (context, progress) = (&*context, ScanProgress::default());
     let is_wanted = |entry: EntryRef<'_>| -> Result<bool, Error> {
+        progress.on_key(entry.key());
         Ok(is_visible(context, entry) && pattern.matches(entry.key())?)
     };
     let Some(local) = context.local_shard() else {
@@ -129,9 +131,10 @@ impl<'a> ScanOptions<'a> {
         is_wanted: impl Fn(&[u8]) -> bool,
         mut found: impl FnMut(&'k [u8]),
     ) -> Result<u64, Error> {
-        let mut failure = None;
+        let (mut failure, progress) = (None, ScanProgress::default());
         let next = local.database.table().scan(position, self.count, |entry| {
             let key = entry.key();
+            progress.on_key(key);
             if entry.is_expired(now_ms) || !is_wanted(key) || failure.is_some() {
                 return;
             }

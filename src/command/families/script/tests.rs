@@ -1,7 +1,7 @@
 //! Tests of the commands that scripts may call, and of script behaviour that must stay the same within a cluster
 //! version (the feature level that all nodes support).
 
-use crate::catalog::version;
+use crate::catalog::{CatalogChange, version};
 use crate::command::golden::Fixture;
 use crate::command::{Flags, Route, Spec, public_commands};
 use crate::net::resp::OwnedArgs;
@@ -204,6 +204,28 @@ fn commands_that_redis_allows_in_scripts_are_allowed_or_documented_as_rejected()
             manual.contains(&format!("`{name}`")),
             "{name} is not in the manual"
         );
+    }
+}
+
+#[test]
+fn a_script_cannot_flush_all_databases_if_some_are_eventual() {
+    for (version, databases, is_from_source, expected) in [
+        (version::FIFTH, "14", false, "-ERR FLUSHALL is refused"),
+        (version::FIFTH, "14", true, "+OK"),
+        (version::FIFTH, "", false, "+OK"),
+        (version::FOURTH, "14", false, "+OK"),
+    ] {
+        let mut fixture = Fixture::at_version(version);
+        let setting = ("eventual-databases".to_string(), databases.to_string());
+        let change = CatalogChange::from_settings(&[setting]);
+        let catalog = std::sync::Arc::make_mut(&mut fixture.catalog);
+        catalog.apply_change(change).unwrap();
+        fixture.is_from_source = is_from_source;
+        fixture.run_line("SET key 1");
+        let reply = eval(&mut fixture, "return redis.pcall('flushall')");
+        assert!(reply.starts_with(expected), "{version}: {reply}");
+        let is_kept = fixture.run_line("EXISTS key") == b":1\r\n";
+        assert_eq!(is_kept, expected != "+OK");
     }
 }
 

@@ -22,7 +22,7 @@ use super::exchange::{
     COMPARE_DONE_REQUEST, COMPARE_REQUEST, FETCH_REQUEST, MERGE_REQUEST, PeerSync,
     put_scan_position,
 };
-use super::peer::Peer;
+use super::peer::{Peer, read_optional_stamp};
 
 /// The maximum length of the bit prefix that all scan positions in a slice share. It gives the smallest slices: there
 /// are 2^20 of them, with only a key or two each.
@@ -92,15 +92,20 @@ fn sort_and_digest(lists: &[Vec<u8>]) -> (Vec<KeySummary>, u64) {
 impl PeerSync {
     /// Starts anti-entropy with the least recently compared peer that is due, if any.
     pub(super) fn start_anti_entropy_if_due(self: &Rc<Self>, peers: &[Rc<Peer>], now_ms: u64) {
+        if self.is_stopping() {
+            return;
+        }
         let since = |ms: u64| now_ms.saturating_sub(ms);
         let is_due = |peer: &&Rc<Peer>| {
             // During the initial sync, only a peer that has the data can help.
             let may_help =
                 !self.is_initial_sync_pending.get() || !peer.is_initial_sync_pending.get();
             let is_overdue = since(peer.last_comparison_start_ms.get()) >= EVENTUAL_ANTI_ENTROPY_MS;
-            let is_needed = peer.may_have_missed_records.get()
-                || is_overdue
+            let is_due = is_overdue
+                || peer.is_comparison_due.get()
                 || peer.last_comparison_start_ms.get() == 0;
+            // A removed node only hands over what the members lack.
+            let is_needed = peer.may_have_missed_records.get() || is_due && !self.is_removed.get();
             peer.is_reachable(now_ms)
                 && may_help
                 && is_needed
@@ -119,26 +124,34 @@ impl PeerSync {
         let exchange = self.clone();
         rt::spawn(async move {
             peer.last_comparison_attempt_ms.set(clock::monotonic_ms());
-            let is_urgent = peer.may_have_missed_records.replace(false)
-                || exchange.is_initial_sync_pending.get();
+            peer.is_comparison_due.set(false);
+            let is_repair = peer.may_have_missed_records.replace(false);
+            peer.is_being_repaired.set(is_repair);
+            let is_urgent = is_repair || exchange.is_initial_sync_pending.get();
             if exchange.compare_all_keys(&peer, is_urgent).await.is_none() {
                 peer.may_have_missed_records.set(true);
             }
+            peer.is_being_repaired.set(false);
             exchange.is_comparing.set(false);
         });
     }
 
     /// Compares all keys with a peer and exchanges those that differ. Unless `is_urgent`, it pauses between slices.
     /// Returns `None` if the comparison did not complete.
-    async fn compare_all_keys(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
+    pub(super) async fn compare_all_keys(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
         let (started_ms, theirs) = (clock::monotonic_ms(), peer.purge_watermark.get());
         let since = self.purge_watermark.get().max(theirs);
+        let restart_count = peer.restart_count.get();
         // Start with the smallest slices, and adapt their size to the key counts found.
         let (mut start, mut prefix_bits) = (Some(0), SLICE_PREFIX_BITS_MAX);
         while let Some(scan_position) = start {
             let slice = ScanOrderRange::starting_at(scan_position, prefix_bits);
             let (keys, bytes) = self.compare_slice(peer, slice, since).await?;
+            if peer.restart_count.get() != restart_count {
+                return None;
+            }
             start = slice.end();
+            self.compared_position.set(scan_position);
             if keys > 2 * EVENTUAL_ANTI_ENTROPY_STEP_KEYS {
                 prefix_bits = (prefix_bits + 1).min(SLICE_PREFIX_BITS_MAX);
             } else if keys < EVENTUAL_ANTI_ENTROPY_STEP_KEYS / 2 {
@@ -148,27 +161,42 @@ impl PeerSync {
                 true => 0,
                 false => EVENTUAL_ANTI_ENTROPY_PAUSE_MS,
             };
-            throttle(pause_ms, bytes).await;
+            self.throttle(pause_ms, bytes).await;
         }
         let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
-        self.call_peer(peer, COMPARE_DONE_REQUEST, &elapsed_ms.to_le_bytes())
-            .await?;
-        peer.last_comparison_start_ms.set(started_ms);
-        // This node now has all of the peer's data, so it can adopt the timestamp up to which the peer has purged
-        // tombstones.
+        let request = [elapsed_ms, self.received_until().0].map(u64::to_le_bytes);
+        let response = (self.call_peer(peer, COMPARE_DONE_REQUEST, request.as_flattened())).await?;
+        self.on_compared(
+            peer,
+            clock::monotonic_ms().saturating_sub(started_ms),
+            (theirs, read_optional_stamp(&response)),
+        );
+        Some(())
+    }
+
+    /// Called when either node has completed a comparison that took `elapsed_ms`. This node now has all of the peer's
+    /// data, so it can adopt the timestamps up to which the peer has purged tombstones, and has received all changes.
+    fn on_compared(
+        &self,
+        peer: &Peer,
+        elapsed_ms: u64,
+        (peer_watermark, received_until): (Stamp, Stamp),
+    ) {
+        peer.record_comparison(elapsed_ms);
         self.purge_watermark
-            .set(self.purge_watermark.get().max(theirs));
+            .update(|stamp| stamp.max(peer_watermark));
         if self.is_initial_sync_pending.replace(false) {
+            self.loaded_until
+                .set(received_until.min(peer.compared_until.get()));
             tracing::info!(
                 "eventual databases: initial sync from node {} complete",
                 peer.id
             );
         }
-        Some(())
     }
 
-    /// Compares one slice with the peer, and exchanges the differing keys. Returns the slice's key count and the bytes
-    /// transferred.
+    /// Compares one slice with the peer, and exchanges the differing keys. Returns the slice's key count and the size
+    /// of the peer's list.
     async fn compare_slice(
         &self,
         peer: &Peer,
@@ -190,7 +218,7 @@ impl PeerSync {
         };
         let (theirs, _) = sort_and_digest(&[list.to_vec()]);
         let (to_fetch, to_send) = diff_summaries(&ours, &theirs);
-        let (mut to_fetch, mut to_send, mut all) = (&to_fetch[..], &to_send[..], 0);
+        let (mut to_fetch, mut to_send) = (&to_fetch[..], &to_send[..]);
         // Send first, because merging the peer's records may change the local ones.
         while let Some((positions, bytes)) = take_keys_for_request(&mut to_send) {
             let records = self
@@ -198,16 +226,15 @@ impl PeerSync {
                 .await?
                 .concat();
             self.call_peer(peer, MERGE_REQUEST, &records).await?;
-            throttle(0, bytes).await;
-            all += bytes;
+            self.throttle(0, bytes).await;
         }
         while let Some((positions, bytes)) = take_keys_for_request(&mut to_fetch) {
             let records = self.call_peer(peer, FETCH_REQUEST, &positions).await?;
-            self.query_cores(SyncRequest::MergeRecords(records)).await?;
-            throttle(0, bytes).await;
-            all += bytes;
+            self.query_cores(SyncRequest::MergeRecords(records, peer.current_until()))
+                .await?;
+            self.throttle(0, bytes).await;
         }
-        Some((ours.len().max(theirs.len()), all + list.len()))
+        Some((ours.len().max(theirs.len()), list.len()))
     }
 
     /// Serves `COMPARE_REQUEST`: responds with this node's key summaries for the requested slice, if their digest
@@ -231,22 +258,33 @@ impl PeerSync {
     }
 
     /// Serves `COMPARE_DONE_REQUEST`: records that a peer has completed a comparison with this node.
-    pub(super) fn serve_compare_done(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
-        let elapsed_ms = (&took[..]).read_u64()?;
-        if let Some(peer) = peer {
-            let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
-            peer.last_comparison_start_ms
-                .set(peer.last_comparison_start_ms.get().max(started_ms));
+    pub(super) fn serve_compare_done(
+        &self,
+        peer: Option<&Peer>,
+        mut request: &[u8],
+    ) -> Option<Vec<u8>> {
+        let elapsed_ms = request.read_u64()?;
+        let running_ms = clock::monotonic_ms().saturating_sub(self.initial_sync_start_ms.get());
+        // Otherwise this node has restarted during the comparison.
+        match peer.filter(|_| elapsed_ms <= running_ms) {
+            Some(peer)
+                if self.is_initial_sync_pending.get() && !peer.is_initial_sync_pending.get() =>
+            {
+                let stamps = (peer.purge_watermark.get(), read_optional_stamp(request));
+                self.on_compared(peer, elapsed_ms, stamps)
+            }
+            Some(peer) => peer.record_comparison(elapsed_ms),
+            None => {}
         }
-        Some(Vec::new())
+        Some(self.received_until().0.to_le_bytes().into())
     }
-}
 
-/// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`.
-async fn throttle(pause_ms: u64, bytes: usize) {
-    let ms = pause_ms + (bytes / EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS) as u64;
-    if ms > 0 {
-        rt::sleep(Duration::from_millis(ms)).await;
+    /// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`. A stopping node does not.
+    async fn throttle(&self, pause_ms: u64, bytes: usize) {
+        let ms = pause_ms + (bytes / EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS) as u64;
+        if ms > 0 && !self.is_stopping() {
+            rt::sleep(Duration::from_millis(ms)).await;
+        }
     }
 }
 

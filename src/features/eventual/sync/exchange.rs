@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
@@ -11,14 +12,15 @@ use futures::future::LocalBoxFuture;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_HEARTBEAT_MS, EVENTUAL_INITIAL_SYNC_TIMEOUT_MS, EVENTUAL_TOMBSTONES_MAX,
-    EVENTUAL_UNREACHABLE_MS_MAX,
+    EVENTUAL_FINAL_SYNC_STALL_MS, EVENTUAL_HEARTBEAT_MS, EVENTUAL_INITIAL_SYNC_TIMEOUT_MS,
+    EVENTUAL_REMOVED_PEER_MS,
 };
-use crate::features::eventual::{Stamp, SyncRequest};
+use crate::features::eventual::{PeerProgress, Stamp, SyncRequest};
 use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, Parker};
 
-use super::peer::{Peer, SyncHeader};
+use super::final_sync::FinalSync;
+use super::peer::{Peer, SyncHeader, read_optional_stamp};
 
 /// The request kinds. `sync/mod.rs` describes their payloads.
 pub(super) const MERGE_REQUEST: u8 = 1;
@@ -41,8 +43,29 @@ pub struct SyncStatus {
     pub purge_watermark: Stamp,
     /// The highest timestamp up to which any node has purged tombstones.
     pub cluster_purge_watermark: Stamp,
-    /// Tombstones created before this monotonic time may be purged.
-    pub purge_before_ms: u64,
+    pub progress: PeerProgress,
+    /// The node is stopping, and has finished sending its data.
+    pub is_final_sync_over: bool,
+}
+
+/// The encoded records of a core's changed keys, and the state of its replica.
+pub struct CoreChanges {
+    pub records: Vec<u8>,
+    /// The timestamp up to which the core has purged tombstones.
+    pub purge_watermark: Stamp,
+    /// With these records, the core has sent all its changes up to this timestamp. Zero if it has more.
+    pub sent_until: Stamp,
+    /// Its tombstones take too much memory to wait for the next regular comparison.
+    pub needs_comparison: bool,
+    pub is_memory_full: bool,
+}
+
+/// What a core has last reported.
+#[derive(Debug, Clone, Copy, Default)]
+struct CoreStatus {
+    /// Its changes up to this timestamp were queued for the peers.
+    queued_until: Stamp,
+    is_memory_full: bool,
 }
 
 /// Synchronizes this node's eventually consistent databases with the other members of its Raft group.
@@ -53,18 +76,23 @@ pub struct PeerSync {
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     /// The log index of the membership that `peers` reflects.
     membership_index: Cell<Option<u64>>,
+    /// Until this monotonic time, a former peer may still send its changes.
+    removed_peers_until_ms: Cell<u64>,
     pending_core_requests: RefCell<PendingRequests>,
     is_enabled: Cell<bool>,
-    /// When `is_enabled` last changed, on the monotonic clock.
-    enabled_changed_at_ms: Cell<u64>,
+    /// The node is no member any more, so it gets no changes.
+    pub(super) is_removed: Cell<bool>,
+    /// When the initial sync last started, on the monotonic clock.
+    pub(super) initial_sync_start_ms: Cell<u64>,
     pub(super) is_initial_sync_pending: Cell<bool>,
+    /// The source of the initial sync had every member's changes up to this timestamp.
+    pub(super) loaded_until: Cell<Stamp>,
+    /// The start of the last slice that was compared.
+    pub(super) compared_position: Cell<u32>,
+    pub(super) final_sync: Cell<FinalSync>,
     pub(super) is_comparing: Cell<bool>,
     pub(super) purge_watermark: Cell<Stamp>,
-    /// For each core: its tombstone count, and whether it is out of memory.
-    core_stats: RefCell<BTreeMap<usize, (usize, bool)>>,
-    /// Tombstones created before this monotonic time are purged even if a peer has not received them. This cutoff
-    /// advances while the node has more than `EVENTUAL_TOMBSTONES_MAX` tombstones.
-    forced_purge_cutoff_ms: Cell<u64>,
+    status_by_core: RefCell<BTreeMap<usize, CoreStatus>>,
 }
 
 impl PeerSync {
@@ -75,23 +103,41 @@ impl PeerSync {
             parker,
             peers: RefCell::default(),
             membership_index: Cell::new(None),
+            removed_peers_until_ms: Cell::new(0),
             pending_core_requests: RefCell::default(),
             is_enabled: Cell::new(false),
-            enabled_changed_at_ms: Cell::new(0),
+            is_removed: Cell::new(false),
+            initial_sync_start_ms: Cell::new(0),
+            loaded_until: Cell::default(),
+            compared_position: Cell::new(0),
+            final_sync: Cell::default(),
             is_initial_sync_pending: Cell::new(true),
             is_comparing: Cell::new(false),
             purge_watermark: Cell::default(),
-            core_stats: RefCell::default(),
-            forced_purge_cutoff_ms: Cell::new(0),
+            status_by_core: RefCell::default(),
         }
     }
 
     /// Sets whether any database is eventually consistent. Changing the value restarts the initial sync.
     pub fn set_enabled(&self, is_enabled: bool) {
         if self.is_enabled.replace(is_enabled) != is_enabled {
-            self.enabled_changed_at_ms.set(clock::monotonic_ms());
-            self.is_initial_sync_pending.set(true);
+            self.start_initial_sync();
         }
+    }
+
+    fn start_initial_sync(&self) {
+        self.initial_sync_start_ms.set(clock::monotonic_ms());
+        self.is_initial_sync_pending.set(true);
+        self.compared_position.set(0);
+        for peer in self.peer_list() {
+            peer.is_comparison_due.set(true);
+        }
+    }
+
+    /// During the initial sync: how many percent of the keys this node has compared.
+    pub fn loading_percent(&self) -> Option<u8> {
+        let percent = (u64::from(self.compared_position.get()) * 100) >> u32::BITS;
+        self.is_initial_sync_pending.get().then_some(percent as u8)
     }
 
     /// Takes the pending requests for this node's cores. The event loop is woken whenever such a request is queued.
@@ -110,15 +156,37 @@ impl PeerSync {
             .borrow_mut()
             .push((request, sender));
         self.parker.notify();
-        receiver.await.ok()
+        if !self.is_stopping() {
+            return receiver.await.ok();
+        }
+        let timeout = Duration::from_millis(EVENTUAL_FINAL_SYNC_STALL_MS);
+        rt::net::with_timeout(timeout, receiver).await?.ok()
     }
 
-    /// Records the timestamp up to which a core has purged tombstones, and its `stats`: tombstone count and whether it
-    /// is out of memory.
-    pub fn record_core_status(&self, core: usize, purge_watermark: Stamp, stats: (usize, bool)) {
+    /// Pushes a core's changed keys to the peers, and records the state of its replica.
+    pub fn on_core_changes(self: &Rc<Self>, core: usize, changes: CoreChanges) {
         self.purge_watermark
-            .set(self.purge_watermark.get().max(purge_watermark));
-        self.core_stats.borrow_mut().insert(core, stats);
+            .update(|stamp| stamp.max(changes.purge_watermark));
+        if !changes.records.is_empty() {
+            self.push_to_peers(&changes.records.into());
+        }
+        if changes.needs_comparison {
+            let peers = self.peers.borrow();
+            peers
+                .values()
+                .for_each(|peer| peer.is_comparison_due.set(true));
+        }
+        let mut status_by_core = self.status_by_core.borrow_mut();
+        let status = status_by_core.entry(core).or_default();
+        status.queued_until = status.queued_until.max(changes.sent_until);
+        status.is_memory_full = changes.is_memory_full;
+    }
+
+    /// The timestamp up to which the changes of all cores were queued for the peers.
+    pub(super) fn queued_until(&self) -> Stamp {
+        let status_by_core = self.status_by_core.borrow();
+        let stamps = status_by_core.values().map(|status| status.queued_until);
+        stamps.min().unwrap_or_default()
     }
 
     fn refresh_peers(&self) {
@@ -140,6 +208,17 @@ impl PeerSync {
             let peer = known.unwrap_or_else(|| Rc::new(Peer::new(other.id, address)));
             peers.insert(other.id, peer);
         }
+        if !before.is_empty() {
+            self.removed_peers_until_ms
+                .set(clock::monotonic_ms() + EVENTUAL_REMOVED_PEER_MS);
+        }
+    }
+
+    /// Whether other nodes may send changes. Otherwise the cores keep no tombstones.
+    fn has_peers(&self) -> bool {
+        !self.group.status().is_single_node
+            || !self.peers.borrow().is_empty()
+            || clock::monotonic_ms() < self.removed_peers_until_ms.get()
     }
 
     pub(super) fn peer_list(&self) -> Vec<Rc<Peer>> {
@@ -147,8 +226,16 @@ impl PeerSync {
     }
 
     /// Queues encoded key records for every peer, and starts sending them.
-    pub fn push_to_peers(self: &Rc<Self>, records: &Bytes) {
+    pub(super) fn push_to_peers(self: &Rc<Self>, records: &Bytes) {
         for peer in self.peer_list() {
+            // It must get nothing that is newer than the outage's start without being seen again.
+            if peer.outage_start.get().is_some()
+                && !peer.is_reachable(clock::monotonic_ms())
+                && !records.is_empty()
+            {
+                peer.may_have_missed_records.set(true);
+                continue;
+            }
             peer.enqueue(records.clone());
             self.start_sender(&peer);
         }
@@ -165,11 +252,17 @@ impl PeerSync {
         let mut records = Vec::new();
         while peer.dequeue_batch(&mut records).is_some() {
             peer.last_sent_ms.set(clock::monotonic_ms());
+            let includes = (peer.queued_bytes() == 0).then(|| self.queued_until());
             let sent = self.call_peer(&peer, MERGE_REQUEST, &records).await;
             records.clear();
-            if sent.is_none() {
+            let Some(response) = sent else {
                 peer.clear_queue();
                 break;
+            };
+            let received = read_optional_stamp(&response);
+            peer.received_until.update(|until| until.max(received));
+            if let Some(stamp) = includes.filter(|_| peer.is_complete()) {
+                peer.delivered_until.update(|until| until.max(stamp));
             }
         }
         peer.is_sending.set(false);
@@ -181,11 +274,8 @@ impl PeerSync {
             now_ms: clock::system_ms(),
             purge_watermark: self.purge_watermark.get(),
             is_initial_sync_pending: self.is_initial_sync_pending.get(),
-            is_memory_full: self
-                .core_stats
-                .borrow()
-                .values()
-                .any(|(_, is_full)| *is_full),
+            is_stopping: self.is_stopping(),
+            is_memory_full: (self.status_by_core.borrow().values()).any(|core| core.is_memory_full),
         }
     }
 
@@ -203,6 +293,7 @@ impl PeerSync {
         let mut response = response.ok()?;
         let header = SyncHeader::decode(&mut response).filter(|header| header.kind == 0)?;
         peer.record_status(&header);
+        peer.last_answered_ms.set(clock::monotonic_ms());
         Some(response)
     }
 
@@ -216,12 +307,9 @@ impl PeerSync {
             }
             let served = match header
                 .map(|header| header.kind)
-                .filter(|_| self.is_enabled.get())
+                .filter(|_| self.is_enabled.get() && self.has_peers())
             {
-                Some(MERGE_REQUEST) => {
-                    let merged = self.query_cores(SyncRequest::MergeRecords(call)).await;
-                    merged.map(|_| Vec::new())
-                }
+                Some(MERGE_REQUEST) => self.serve_merge(peer.as_deref(), call).await,
                 Some(COMPARE_REQUEST) => self.serve_compare(call).await,
                 Some(FETCH_REQUEST) => { self.query_cores(SyncRequest::FetchRecords(call)).await }
                     .map(|all| all.concat()),
@@ -237,43 +325,68 @@ impl PeerSync {
         })
     }
 
+    /// Serves `MERGE_REQUEST`. The response tells the peer up to which timestamp it has this node's changes.
+    async fn serve_merge(&self, peer: Option<&Peer>, records: Bytes) -> Option<Vec<u8>> {
+        let current_until = peer.map(Peer::current_until).unwrap_or_default();
+        let request = match records.is_empty() && peer.is_some_and(|peer| peer.is_stopping.get()) {
+            true => SyncRequest::PushChanges,
+            false => SyncRequest::MergeRecords(records, current_until),
+        };
+        self.query_cores(request).await?;
+        let delivered_until = match peer.filter(|peer| peer.is_complete()) {
+            Some(peer) if peer.is_sending.get() => peer.delivered_until.get(),
+            Some(_) => self.queued_until(),
+            None => Stamp::default(),
+        };
+        Some(delivered_until.0.to_le_bytes().into())
+    }
+
     /// Runs about ten times a second: sends heartbeats, starts anti-entropy, and returns the status for the cores.
-    pub fn tick(self: &Rc<Self>) -> SyncStatus {
+    pub fn tick(self: &Rc<Self>, is_removed: bool) -> SyncStatus {
         let now_ms = clock::monotonic_ms();
         if !self.is_enabled.get() {
             return SyncStatus::default();
         }
         self.refresh_peers();
         let peers = self.peer_list();
-        for peer in &peers {
+        if self.is_removed.replace(is_removed) && !is_removed {
+            self.start_initial_sync();
+        }
+        for peer in peers.iter().filter(|_| !self.is_stopping()) {
             if now_ms.saturating_sub(peer.last_sent_ms.get()) >= EVENTUAL_HEARTBEAT_MS {
                 peer.enqueue(Bytes::new());
                 self.start_sender(peer);
             }
         }
+        Self::track_outages(&peers, now_ms);
         self.end_initial_sync_if_no_source(&peers, now_ms);
         self.start_anti_entropy_if_due(&peers, now_ms);
         let purge_stamps = peers.iter().map(|peer| peer.purge_watermark.get());
         SyncStatus {
-            has_peers: !self.group.status().is_single_node,
-            is_initial_sync_pending: self.is_initial_sync_pending.get(),
+            has_peers: self.has_peers(),
+            is_initial_sync_pending: self.is_initial_sync_pending.get() || is_removed,
             is_peer_memory_full: peers
                 .iter()
                 .any(|peer| peer.is_memory_full.get() && peer.is_reachable(now_ms)),
             purge_watermark: self.purge_watermark.get(),
             cluster_purge_watermark: purge_stamps.fold(self.purge_watermark.get(), Stamp::max),
-            purge_before_ms: self.purge_before_ms(&peers, now_ms),
+            progress: self.peer_progress(&peers, now_ms),
+            is_final_sync_over: self.final_sync.get() == FinalSync::Done,
         }
     }
 
-    /// Ends the initial sync if there is no peer to fetch data from: none has data, or none is reachable before the
-    /// timeout. Otherwise the first completed anti-entropy comparison ends it
-    /// ([`PeerSync::start_anti_entropy_if_due`]).
+    /// Ends the initial sync if there is no peer to fetch data from: none has data, or none that has was heard
+    /// from within the timeout. Otherwise the first completed anti-entropy comparison ends it.
     fn end_initial_sync_if_no_source(&self, peers: &[Rc<Peer>], now_ms: u64) {
         if !self.is_initial_sync_pending.get() {
             return;
         }
-        let waited_ms = now_ms.saturating_sub(self.enabled_changed_at_ms.get());
+        let sources = peers
+            .iter()
+            .filter(|peer| !peer.is_initial_sync_pending.get());
+        let seen_ms = sources.map(|peer| peer.last_seen_ms.get());
+        let waited_ms =
+            now_ms.saturating_sub(seen_ms.fold(self.initial_sync_start_ms.get(), u64::max));
         let has_no_data =
             |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_initial_sync_pending.get();
         let all_loading = !peers.is_empty() && peers.iter().all(has_no_data);
@@ -282,38 +395,6 @@ impl PeerSync {
         if self.group.status().is_single_node || all_loading || has_timed_out {
             self.is_initial_sync_pending.set(false);
         }
-    }
-
-    /// Returns a monotonic time such that all tombstones created before it may be purged.
-    fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
-        if self.is_initial_sync_pending.get() {
-            return 0;
-        }
-        let compared = peers
-            .iter()
-            .map(|peer| peer.last_comparison_start_ms.get())
-            .min();
-        let all_synced_ms = compared.unwrap_or(now_ms);
-        if !self.group.status().has_quorum {
-            return all_synced_ms;
-        }
-        let retention_start_ms = now_ms.saturating_sub(EVENTUAL_UNREACHABLE_MS_MAX);
-        let before_ms = all_synced_ms
-            .max(retention_start_ms)
-            .max(self.forced_purge_cutoff_ms.get());
-        if self.tombstone_count() > EVENTUAL_TOMBSTONES_MAX {
-            let forced_ms = before_ms + now_ms.saturating_sub(before_ms) / 100;
-            self.forced_purge_cutoff_ms.set(forced_ms);
-        }
-        before_ms
-    }
-
-    fn tombstone_count(&self) -> usize {
-        self.core_stats
-            .borrow()
-            .values()
-            .map(|(tombstones, _)| tombstones)
-            .sum()
     }
 
     /// The `INFO` fields for this node's sync and each peer.
@@ -339,7 +420,7 @@ impl PeerSync {
                 peer.id,
                 peer.address,
                 peer.queued_bytes(),
-                u8::from(!peer.may_have_missed_records.get()),
+                u8::from(peer.is_complete()),
                 u8::from(peer.is_memory_full.get()),
                 ago_s(peer.last_seen_ms.get()),
                 ago_s(peer.last_comparison_start_ms.get()),

@@ -8,7 +8,8 @@ use bytes::{BufMut, Bytes};
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_HEARTBEAT_MS, EVENTUAL_PEER_QUEUE_BYTES_MAX, EVENTUAL_RPC_BYTES_SOFT,
+    EVENTUAL_CLOCK_ERROR_MS, EVENTUAL_HEARTBEAT_MS, EVENTUAL_PEER_QUEUE_BYTES_MAX,
+    EVENTUAL_RPC_BYTES_SOFT,
 };
 use crate::base::payload::Payload;
 use crate::features::eventual::Stamp;
@@ -25,6 +26,7 @@ pub struct SyncHeader {
     pub is_initial_sync_pending: bool,
     /// The sender is out of memory and can evict nothing.
     pub is_memory_full: bool,
+    pub is_stopping: bool,
 }
 
 impl SyncHeader {
@@ -32,7 +34,13 @@ impl SyncHeader {
         out.put_u8(self.kind);
         out.put_u64_le(self.now_ms);
         out.put_u64_le(self.purge_watermark.0);
-        out.put_u8(u8::from(self.is_initial_sync_pending) | u8::from(self.is_memory_full) << 1);
+        let flags = [
+            self.is_initial_sync_pending,
+            self.is_memory_full,
+            self.is_stopping,
+        ]
+        .map(u8::from);
+        out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
     }
 
     /// Consumes a header from the front of `bytes`.
@@ -46,8 +54,17 @@ impl SyncHeader {
             purge_watermark,
             is_initial_sync_pending: flags & 1 != 0,
             is_memory_full: flags & 2 != 0,
+            is_stopping: flags & 4 != 0,
         })
     }
+}
+
+/// Reads a timestamp that earlier releases do not send. Zero if it is missing or invalid.
+pub fn read_optional_stamp(mut bytes: &[u8]) -> Stamp {
+    let stamp = bytes.read_u64().map(Stamp);
+    stamp
+        .filter(|stamp| *stamp < Stamp::INFINITY)
+        .unwrap_or_default()
 }
 
 /// Another member of the Raft group. Times are in ms on the monotonic clock; 0 means never.
@@ -60,7 +77,23 @@ pub struct Peer {
     pub is_sending: Cell<bool>,
     /// The peer may have missed records, and needs anti-entropy.
     pub may_have_missed_records: Cell<bool>,
+    /// The anti-entropy for those records is running.
+    pub is_being_repaired: Cell<bool>,
+    /// Anti-entropy is due ahead of its interval, although no records were missed.
+    pub is_comparison_due: Cell<bool>,
+    /// The peer has received this node's changes up to this timestamp.
+    pub delivered_until: Cell<Stamp>,
+    /// This node has received the peer's changes up to this timestamp.
+    pub received_until: Cell<Stamp>,
+    /// Both nodes had all of each other's data up to this timestamp after their last comparison.
+    pub compared_until: Cell<Stamp>,
+    /// While the peer is unreachable: a timestamp after the last change that it can have received.
+    pub outage_start: Cell<Option<Stamp>>,
+    /// How often the peer was seen to have lost its data.
+    pub restart_count: Cell<u64>,
     pub last_sent_ms: Cell<u64>,
+    pub last_answered_ms: Cell<u64>,
+    pub last_failed_ms: Cell<u64>,
     pub last_seen_ms: Cell<u64>,
     /// How far the peer's system clock was ahead of this node's time, when its last message arrived.
     pub clock_skew_ms: Cell<i64>,
@@ -69,6 +102,7 @@ pub struct Peer {
     /// The peer has not yet fetched the existing data from another node.
     pub is_initial_sync_pending: Cell<bool>,
     pub is_memory_full: Cell<bool>,
+    pub is_stopping: Cell<bool>,
     /// The start time of the last completed anti-entropy comparison with the peer.
     pub last_comparison_start_ms: Cell<u64>,
     pub last_comparison_attempt_ms: Cell<u64>,
@@ -83,12 +117,22 @@ impl Peer {
             queued_bytes: Cell::new(0),
             is_sending: Cell::new(false),
             may_have_missed_records: Cell::new(true),
+            is_being_repaired: Cell::new(false),
+            is_comparison_due: Cell::new(false),
+            delivered_until: Cell::default(),
+            received_until: Cell::default(),
+            compared_until: Cell::default(),
+            outage_start: Cell::default(),
+            restart_count: Cell::new(0),
             last_sent_ms: Cell::new(0),
+            last_answered_ms: Cell::new(0),
+            last_failed_ms: Cell::new(0),
             last_seen_ms: Cell::new(0),
             clock_skew_ms: Cell::new(0),
             purge_watermark: Cell::default(),
             is_initial_sync_pending: Cell::new(true),
             is_memory_full: Cell::new(false),
+            is_stopping: Cell::new(false),
             last_comparison_start_ms: Cell::new(0),
             last_comparison_attempt_ms: Cell::new(0),
         }
@@ -100,9 +144,36 @@ impl Peer {
         self.clock_skew_ms
             .set(header.now_ms.wrapping_sub(clock::now_ms()) as i64);
         self.purge_watermark.set(header.purge_watermark);
-        self.is_initial_sync_pending
-            .set(header.is_initial_sync_pending);
+        let was_loading = (self.is_initial_sync_pending).replace(header.is_initial_sync_pending);
+        if header.is_initial_sync_pending && !was_loading {
+            self.restart_count.update(|count| count + 1);
+            self.may_have_missed_records.set(true);
+        }
         self.is_memory_full.set(header.is_memory_full);
+        self.is_stopping.set(header.is_stopping);
+    }
+
+    /// Records a comparison of all keys that has just ended.
+    pub fn record_comparison(&self, elapsed_ms: u64) {
+        let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
+        self.last_comparison_start_ms
+            .update(|ms| ms.max(started_ms));
+        let until_ms = clock::now_ms().saturating_sub(elapsed_ms + EVENTUAL_CLOCK_ERROR_MS);
+        let until = Stamp::from_unix_ms(until_ms);
+        self.compared_until.update(|stamp| stamp.max(until));
+        self.delivered_until.update(|stamp| stamp.max(until));
+    }
+
+    /// Whether the peer has all data, apart from the records in its queue.
+    pub fn is_complete(&self) -> bool {
+        !self.may_have_missed_records.get()
+            && !self.is_being_repaired.get()
+            && !self.is_initial_sync_pending.get()
+    }
+
+    /// The timestamp up to which the peer has all deletes.
+    pub fn current_until(&self) -> Stamp {
+        self.compared_until.get().max(self.purge_watermark.get())
     }
 
     /// Whether the peer was seen within the last four heartbeat intervals.
@@ -140,6 +211,7 @@ impl Peer {
 
     /// Drops the queue after a failed request.
     pub fn clear_queue(&self) {
+        self.last_failed_ms.set(clock::monotonic_ms());
         self.send_queue.take();
         self.queued_bytes.set(0);
         self.may_have_missed_records.set(true);

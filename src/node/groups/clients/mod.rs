@@ -133,6 +133,15 @@ impl ClusterClients {
         self.ask(self.all_nodes(), &NodeQuery::StopPipelining).await;
     }
 
+    /// The answer of the leader of group 0.
+    pub async fn ask_first_leader(self: &Rc<Self>, query: &NodeQuery) -> Option<NodeAnswer> {
+        let timeout = Duration::from_millis(SILENT_NODE_QUERY_TIMEOUT_MS);
+        net::with_timeout(timeout, self.leader_calls.find_leader(0)).await;
+        let (_, leader) = self.node.leader_of(0)?;
+        let (_, answer) = self.ask([leader].into(), query).await.pop()?;
+        Some(answer)
+    }
+
     fn all_nodes(&self) -> BTreeSet<NodeAddress> {
         let mut nodes = self.other_nodes();
         nodes.insert(self.node.cluster.address.clone());

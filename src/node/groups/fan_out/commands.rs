@@ -75,17 +75,17 @@ impl FanOut {
             "keys" => {
                 let count = i64::MAX.to_string();
                 let arguments = [b"0", &b"MATCH"[..], args.get(1), b"COUNT", count.as_bytes()];
-                let scan = async |fan_out: &mut FanOut| fan_out.scan(&all, &arguments).await;
+                let keys = async |fan_out: &mut FanOut| fan_out.keys(&arguments[1..]).await;
                 let step = match is_one_instant {
-                    true => self.at_one_instant(transactions, scan).await?.0,
-                    false => scan(self).await?,
+                    true => ScanStep::new(self.at_one_instant(transactions, keys).await?),
+                    false => self.scan(&all, &arguments).await?,
                 };
                 step.encode_keys(&mut out);
                 return Ok(out);
             }
             "dbsize" if is_one_instant => {
-                let ((), count) = self.at_one_instant(transactions, async |_| Ok(())).await?;
-                Reply::Int(count as i64)
+                let size = async |fan_out: &mut FanOut| fan_out.size().await;
+                Reply::Int(self.at_one_instant(transactions, size).await? as i64)
             }
             "dbsize" => {
                 let counts = self.count_keys(u8::MAX).await?;
@@ -97,14 +97,13 @@ impl FanOut {
             }
             "randomkey" => {
                 let pick = async |fan_out: &mut FanOut| {
-                    Ok(pick_by_weight(
-                        &fan_out.cover(&all, RANDOM_KEY_ID, &[]).await?,
-                    ))
+                    let parts = fan_out.cover(&all, RANDOM_KEY_ID, &[]).await?;
+                    Ok((pick_by_weight(&parts), fan_out.size().await?.1))
                 };
-                match pick(self).await? {
+                match pick_by_weight(&self.cover(&all, RANDOM_KEY_ID, &[]).await?) {
                     // The groups may have been empty at different times.
                     Reply::Null if is_one_instant => {
-                        self.at_one_instant(transactions, pick).await?.0
+                        self.at_one_instant(transactions, pick).await?
                     }
                     reply => reply,
                 }

@@ -159,12 +159,18 @@ impl FanOut {
                 None if self.remaining.is_empty() => return Ok(parts),
                 None => {}
             }
+            backoff.postpone(self.earliest_deadline());
             let Some(delay) = backoff.next_delay(clock::monotonic_ms()) else {
                 let message = format!("slots {} are changing their owner", self.remaining);
                 return Err(ErrorCode::TryAgain.with(message).into());
             };
             rt::sleep(delay).await;
         }
+    }
+
+    fn earliest_deadline(&self) -> Deadline {
+        let map = self.forwarding.node.map();
+        self.forwarding.earliest_deadline(map.ids())
     }
 
     fn send_part(

@@ -21,6 +21,7 @@ use crate::net::resp::owned::Reply;
 use crate::node::cluster::move_report::{MoveProgress, MoveReport};
 use crate::node::cluster::rpc;
 use crate::node::groups::leader_calls::{LEADER_REQUEST_ID, LeaderRequest, RETRY_INTERVAL};
+use crate::node::groups::liveness::{check_committing, check_working};
 use crate::node::groups::local_node::{check_sole_slot_owner, ok_response};
 use crate::node::groups::move_error::{MoveError, MoveResult, invalid, temporary};
 use crate::node::groups::walk::slot_sizes;
@@ -203,6 +204,11 @@ impl Moves {
                 Ok(Reply::Bytes(GroupPosition::encode_list([&self
                     .node
                     .applied_position()])))
+            }
+            LeaderRequest::Committing => check_committing(&self.node).await.map(|()| Reply::Nil),
+            LeaderRequest::Working => {
+                check_working(&self.node, &self.leader_calls).await?;
+                Ok(Reply::Nil)
             }
             LeaderRequest::Close => {
                 self.resolver.clean_up_decisions().await;

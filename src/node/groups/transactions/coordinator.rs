@@ -62,7 +62,7 @@ struct Coordinator<'g> {
     durability: Durability,
     /// See [`Forwarder::push`](crate::node::groups::forwarder::Forwarder::push).
     is_overdue: bool,
-    /// No further attempt begins after it.
+    /// No further attempt begins after it, unless the request has waited for a working group.
     deadline: Deadline,
     lock_timeout_ms: u64,
     optimistic_read_count: usize,
@@ -196,13 +196,20 @@ impl Coordinator<'_> {
                     return self.error(Error::OUT_OF_MEMORY.discarding_transaction());
                 }
                 Ok(reply) | Err(Interruption::Reply(reply)) => return reply,
-                Err(Interruption::Retry) => match backoff.next_delay(clock::monotonic_ms()) {
-                    Some(Duration::ZERO) => {}
-                    Some(delay) => rt::sleep(delay).await,
-                    None => return self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)),
-                },
+                Err(Interruption::Retry) => backoff.postpone(self.earliest_deadline(&slots)),
+            }
+            match backoff.next_delay(clock::monotonic_ms()) {
+                Some(Duration::ZERO) => {}
+                Some(delay) => rt::sleep(delay).await,
+                None => return self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)),
             }
         }
+    }
+
+    fn earliest_deadline(&self, slots: &[u16]) -> Deadline {
+        let map = self.transactions.node.map();
+        let groups = slots.iter().map(|slot| map.owner_of(*slot));
+        self.transactions.forwarding.earliest_deadline(groups)
     }
 
     fn error(&self, error: impl Into<Failure>) -> ForwardedCommandReply {
@@ -338,7 +345,8 @@ impl Coordinator<'_> {
             .turns
             .wait(parts.iter().flat_map(|part| &part.slots).copied().collect())
             .await;
-        if self.deadline.has_passed() {
+        let groups = division.parts.keys().copied();
+        if self.deadline.has_passed() && state.forwarding.earliest_deadline(groups).has_passed() {
             return Ok(self.error(ErrorCode::TryAgain.with(TIMEOUT_MESSAGE)));
         }
         // Nothing is locked for a group that is known to be down.

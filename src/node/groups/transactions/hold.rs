@@ -1,7 +1,7 @@
 //! Locks all slots, so that a keyspace-wide read sees one instant (`fan_out/instant.rs`).
 //!
 //! A *hold* is an attempt in which every group is a participant, and which always aborts. It writes nothing, so it is
-//! revocable, and its reader must check afterwards that the locks have lasted.
+//! revocable, and its reader must check that each lock has lasted until it read that group.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -128,6 +128,7 @@ impl Resolver {
             let seen_ms = seen_before.get(&id).copied().unwrap_or(now_ms);
             resolver.locks_seen_ms.insert(id, seen_ms);
             if now_ms >= seen_ms + timeout_ms + LOCK_WARNING_MS
+                && !lock.attempt.is_hold()
                 && resolver.reported_deciders.insert(decider)
             {
                 tracing::warn!(
@@ -155,7 +156,8 @@ impl Resolver {
     async fn resolve(self: &Rc<Self>, decider: u16, attempts: &[Attempt]) {
         let request = Request::new(RESOLVE_ID, attempts.iter().map(Attempt::to_bytes).collect());
         // A group retires only once all its commits are confirmed.
-        let outcomes = match self.node.is_retired(decider) {
+        let are_aborted = self.node.is_retired(decider) || attempts.iter().all(Attempt::is_hold);
+        let outcomes = match are_aborted {
             true => vec![0; attempts.len()],
             #[cfg(feature = "sim")]
             false if rt::sim::has_bug(rt::sim::Bug::UnlockWithoutDecision) => {

@@ -8,9 +8,10 @@ use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
 use crate::base::error::{ErrorCode, Unavailable};
-use crate::base::limits::{BATCH_TIMEOUT_MS, USERS_SETTLE_TIMEOUT_MS};
+use crate::base::limits::{BATCH_TIMEOUT_MS, GOSSIP_TIMEOUT_MS, USERS_SETTLE_TIMEOUT_MS};
 use crate::base::payload::Payload;
 use crate::base::retry::Deadline;
+use crate::node::cluster::rpc::Rpc;
 use crate::node::groups::gossip::Gossip;
 use crate::node::groups::leader_calls::RETRY_INTERVAL;
 use crate::node::groups::local_node::LocalNode;
@@ -75,7 +76,7 @@ impl Settler {
     }
 
     async fn settle_in(&self, group: u16, revision: u64) -> Result<Settlement, u16> {
-        let deadline = Deadline::in_ms(USERS_SETTLE_TIMEOUT_MS);
+        let mut deadline = Deadline::in_ms(USERS_SETTLE_TIMEOUT_MS);
         while !deadline.has_passed() && !self.node.has_stopped() {
             let timeout = Duration::from_millis(BATCH_TIMEOUT_MS);
             let attempt = net::with_timeout(timeout, self.ask_leader(group, revision));
@@ -83,8 +84,25 @@ impl Settler {
                 return Ok(settlement);
             }
             rt::sleep(RETRY_INTERVAL).await;
+            if deadline.has_passed() && self.is_leader_busy(group).await {
+                deadline = Deadline::in_ms(USERS_SETTLE_TIMEOUT_MS);
+            }
         }
         Err(group)
+    }
+
+    /// Whether the leader of `group` runs a long script or scan, which delays its shards but is no outage.
+    async fn is_leader_busy(&self, group: u16) -> bool {
+        if group != self.node.group().id() && self.node.leader_of(group).is_none() {
+            self.gossip.poll_group(group, false).await;
+        }
+        let Some((_, address)) = self.node.leader_of(group) else {
+            return false;
+        };
+        let call = (self.node)
+            .call_node_with_encoder(&address, |out| out.put_u8(PeerCall::IsBusyWithScript as u8));
+        let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
+        matches!(response, Some(Ok(response)) if Rpc::reports_long_command(&response))
     }
 
     async fn ask_leader(&self, group: u16, revision: u64) -> Option<Settlement> {

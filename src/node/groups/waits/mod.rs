@@ -11,6 +11,7 @@
 //!   returns the elements of one that was already in flight (`core/pop_tracker/`).
 //! - A waiter that leaves after it was woken wakes the next one.
 //! - An attempt over several slots sees one instant, except in the groups that do not respond (`task/attempt.rs`).
+//! - Unless a group is down, a wait times out only after all its keys were empty at one instant (`task/timeout.rs`).
 
 mod claims;
 mod task;

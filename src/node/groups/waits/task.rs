@@ -1,6 +1,7 @@
 //! The task that runs one remote wait.
 
 mod attempt;
+mod timeout;
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -65,14 +66,16 @@ struct Task {
     unchecked_parts: BTreeSet<usize>,
     /// The parts whose probe holds attempts back: a pop takes its keys in order, and a read takes all at once.
     awaited_parts: BTreeSet<usize>,
-    /// When attempts go on without those parts, on the monotonic clock.
-    awaited_until_ms: u64,
+    /// Since when, on the monotonic clock.
+    awaited_since_ms: u64,
     /// The parts whose groups may be down, until a probe succeeds. The attempts of other parts leave them out.
     silent_parts: BTreeSet<usize>,
     /// The parts have been probed since the last attempt, and the task has not been idle since.
     has_fresh_probes: bool,
     /// There are several parts, and the cluster version lets an attempt be a transaction.
     is_transactional: bool,
+    /// A transaction has found nothing in any part.
+    has_seen_all_empty: bool,
     /// The parts whose first check or attempt an outage has prevented, and the last such error.
     skipped_parts: BTreeSet<usize>,
     outage: Option<ForwardedCommandReply>,
@@ -133,9 +136,10 @@ impl RemoteWaits {
             probed_parts: BTreeSet::new(),
             unchecked_parts: BTreeSet::new(),
             awaited_parts: BTreeSet::new(),
-            awaited_until_ms: 0,
+            awaited_since_ms: 0,
             silent_parts: BTreeSet::new(),
             has_fresh_probes: false,
+            has_seen_all_empty: false,
             skipped_parts: BTreeSet::new(),
             outage: None,
             write_positions: Vec::new(),
@@ -226,15 +230,19 @@ impl Task {
             }
             match waiter.unblock_reason.take() {
                 Some(reason) => return Continue(reason),
-                None if is_checked && now_ms >= deadline_ms => {
+                None if is_checked && now_ms >= deadline_ms && self.may_time_out() => {
                     return Continue(UnblockReason::TimedOut);
                 }
                 None if self.waits.node.has_stopped() => {
                     return Continue(UnblockReason::Failed(Unavailable::Stopping.into()));
                 }
+                None if is_checked && now_ms >= deadline_ms && self.awaited_parts.is_empty() => {
+                    self.check_all_parts().await?;
+                    continue;
+                }
                 None => {}
             }
-            if now_ms >= self.awaited_until_ms && (is_checked || !self.needs_all_parts()) {
+            if self.are_awaited_parts_silent(now_ms) && (is_checked || !self.needs_all_parts()) {
                 self.awaited_parts.clear();
             }
             if now_ms >= claim_due_ms {
@@ -242,7 +250,7 @@ impl Task {
                 (0..self.parts.len()).for_each(|part| self.start_probe(part, Duration::ZERO));
             }
             let sleep_ms = if is_checked && self.awaited_parts.is_empty() {
-                deadline_ms.min(claim_due_ms) - now_ms
+                deadline_ms.min(claim_due_ms).saturating_sub(now_ms)
             } else {
                 REMOTE_WAIT_RETRY_MS
             };
@@ -257,6 +265,9 @@ impl Task {
                 }
                 // The client's user may have lost the permission. Without a lease, no leader is within reach anyway.
                 Some((part, _)) if self.may_block && !self.waits.user_lease.is_current() => {
+                    if self.await_user_lease().await {
+                        continue;
+                    }
                     waiter.actions.borrow_mut().remove(&part);
                     let error = ForwardedCommandReply {
                         result: Err(Unavailable::NoLeader),
@@ -267,6 +278,13 @@ impl Task {
                 Some((first, Action::Attempt)) => self.attempt(first).await?,
             }
         }
+    }
+
+    /// A long command makes the lease lapse without an outage. Returns whether it has been renewed.
+    async fn await_user_lease(&self) -> bool {
+        let (node, is_current) = (&self.waits.node, || self.waits.user_lease.is_current());
+        node.leader_of(node.group().id()).is_some()
+            && node.wait_until(REMOTE_WAIT_ORDER_MS, is_current).await
     }
 
     fn is_stream_read(&self) -> bool {
@@ -297,7 +315,7 @@ impl Task {
     /// Probes `parts`, and holds attempts back until their groups have responded or are taken to be down.
     fn await_probes(&mut self, parts: impl IntoIterator<Item = usize>) {
         self.has_fresh_probes = true;
-        self.awaited_until_ms = clock::monotonic_ms() + REMOTE_WAIT_ORDER_MS;
+        self.awaited_since_ms = clock::monotonic_ms();
         for part in parts {
             if self.needs_all_parts() && self.unchecked_parts.contains(&part)
                 || self.waits.node.leader_of(self.group_of(part)).is_some()
@@ -307,6 +325,12 @@ impl Task {
             self.silent_parts.insert(part);
             self.start_probe(part, Duration::ZERO);
         }
+    }
+
+    fn are_awaited_parts_silent(&self, now_ms: u64) -> bool {
+        let groups = self.awaited_parts.iter().map(|part| self.group_of(*part));
+        let working_ms = self.waits.forwarding.working_ms(groups);
+        now_ms >= self.awaited_since_ms.max(working_ms) + REMOTE_WAIT_ORDER_MS
     }
 
     fn group_of(&self, part: usize) -> u16 {

@@ -66,6 +66,11 @@ impl Sequencer {
             .leader_due_for_busy_check(&state.queue, role, now_ms)
     }
 
+    /// Whether this node cannot serve every request, as with a full disk.
+    pub fn is_degraded(&self) -> bool {
+        self.state.borrow().degraded_reason.is_some()
+    }
+
     /// Records that the leader runs a long script.
     pub fn on_leader_busy(&self) {
         let now_ms = clock::monotonic_ms();

@@ -8,7 +8,7 @@ use crate::base::slot::Placement;
 use crate::catalog::Feature;
 use crate::client::Client;
 use crate::command::fan_out::SCRIPT_BODIES_ID;
-use crate::command::{Sha, Spec, decode_queued_command, may_run_scripts, mutation};
+use crate::command::{Group, Sha, Spec, by_id, decode_queued_command, mutation};
 use crate::net::resp::Args;
 use crate::node::core::engine::Engine;
 use crate::node::core::routing_state::ScriptLookup;
@@ -45,7 +45,8 @@ pub(in crate::node::request) fn must_look_up_queued_scripts(
         && let Some(transaction) = &client.session.transaction
     {
         for queued in &transaction.queued_commands {
-            if mutation::parse_header(queued).is_some_and(|header| may_run_scripts(header.id))
+            let spec = mutation::parse_header(queued).and_then(|header| by_id(header.id));
+            if spec.is_some_and(|spec| spec.group == Group::Scripting)
                 && let Some((spec, _, args)) = decode_queued_command(queued, &mut spans)
             {
                 add_unknown_scripts(engine, spec, args, &mut unknown);

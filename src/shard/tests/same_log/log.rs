@@ -57,7 +57,9 @@ impl RandomLog {
             ("script-undeclared-keys".into(), undeclared_keys.into()),
             ("maxmemory-policy".into(), policy.into()),
         ];
-        let change = CatalogChange::from_settings(&settings).with_version(cluster_version);
+        let mut change = CatalogChange::from_settings(&settings).with_version(cluster_version);
+        let catalog = crate::catalog::Catalog::default();
+        catalog.publish_registrations((1, &custom::registrations()), Some(&[1]), &mut change);
         log.push_internal(CATALOG_CHANGE_ID, 0, &[change.to_bytes()]);
         log.end_entry();
         // A large base keeps the later checkpoints incremental.

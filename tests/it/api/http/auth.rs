@@ -256,3 +256,25 @@ fn https_needs_no_client_certificate() {
         format!("GET /v1/keys HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n");
     assert_eq!(tls.run(&request).as_deref(), Some("HTTP/1.1 200 OK"));
 }
+
+#[test]
+fn of_two_transactions_that_revoke_each_other_one_is_denied() {
+    let (server, client) = start_http_server(&[]);
+    let mut operator = server.client();
+    for rules in ["", "-flushall"].repeat(10) {
+        for name in ["ann", "bob"] {
+            let line = format!("ACL SETUSER {name} reset on >secret ~* &* +@all {rules}");
+            assert_eq!(operator.run(line.trim()), ok());
+        }
+        let responses = std::thread::scope(|scope| {
+            let requests = [("ann", "bob"), ("bob", "ann")].map(|(name, other)| {
+                let client = with_basic_auth(&client, name, "secret");
+                let body = json!([["ACL", "SETUSER", other, "-acl"]]).to_string();
+                scope.spawn(move || client.post_command("?atomic", &body).text())
+            });
+            requests.map(|request| request.join().unwrap())
+        });
+        let [first, second] = [0, 1].map(|at| responses[at].contains("NOPERM"));
+        assert_ne!(first, second, "{responses:?}");
+    }
+}

@@ -47,8 +47,11 @@ fn mutated_http_requests_cause_no_5xx_response() {
         let mut response = Vec::new();
         let _ = stream.read_to_end(&mut response);
         let text = String::from_utf8_lossy(&response);
-        let is_fine = response.is_empty()
-            || (text.starts_with("HTTP/1.1 ") && !text.starts_with("HTTP/1.1 5"));
+        // A request whose version became 1.0 is answered in that version.
+        let status = text
+            .strip_prefix("HTTP/1.1 ")
+            .or_else(|| text.strip_prefix("HTTP/1.0 "));
+        let is_fine = response.is_empty() || status.is_some_and(|status| !status.starts_with('5'));
         assert!(is_fine, "{:?}: {text}", String::from_utf8_lossy(&bytes));
     }
     assert_eq!(server.client().run("SET a 1"), ok());
@@ -132,4 +135,60 @@ fn unread_responses_use_bounded_memory() {
     let peak = peak.and_then(|text| text.trim().strip_suffix(" kB"));
     let peak_kb: u64 = peak.unwrap().parse().unwrap();
     assert!(peak_kb < 1 << 20, "{peak_kb} kB");
+}
+
+#[test]
+fn unread_errors_use_bounded_memory() {
+    let (_server, client) = start_http_server(&[]);
+    client.request_with_body("PUT /v1/keys/a", &vec![b'x'; 32 << 20]);
+    let script = br#"["EVAL_RO","return {err='ERR '..string.rep('x',12*2^20)}",0]"#;
+    let posting = client.with_header("Content-Type", "application/json");
+    let mut error = posting.send("POST /v1/command", script);
+    assert_eq!(HttpResponse::read_headers(&mut error).unwrap().status, 400);
+    // Without that error, eight of these fit.
+    let unread = (0..8).map_while(|_| {
+        let mut stream = client.send("GET /v1/keys/a", b"");
+        (HttpResponse::read_headers(&mut stream).unwrap().status == 200).then_some(stream)
+    });
+    assert_eq!(Vec::from_iter(unread).len(), 7);
+}
+
+/// A request's commands count against the budget for bodies for as long as they wait.
+#[test]
+fn waiting_commands_use_bounded_memory() {
+    let (server, client) = start_http_server(&[]);
+    let client = client.with_header("Content-Type", "application/json");
+    let body = format!(
+        r#"[["BLPOP","queue",0],["SET","k","{}"]]"#,
+        "x".repeat(60 << 20)
+    );
+    let mut resp_client = server.client();
+    let waiting = Vec::from_iter((1..=4).map(|count| {
+        let stream = client.send("POST /v1/command", body.as_bytes());
+        eventually("it blocks", || {
+            resp_client.info_field("blocked_clients") == count.to_string()
+        });
+        stream
+    }));
+    let mut stream = client.connect();
+    let head = "PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20000000\r\n\r\n";
+    // The server may close the connection before all of the body is sent.
+    let _ = stream.write_all(&[head.as_bytes(), &vec![b'x'; 20_000_000]].concat());
+    let response = HttpResponse::read(&mut std::io::BufReader::new(stream));
+    assert!(response.is_none_or(|response| response.status == 503));
+    assert_eq!(resp_client.run("EXISTS a"), crate::kit::integer(0));
+    drop(waiting);
+}
+
+#[test]
+fn a_condition_on_commands_is_refused_and_unusual_replies_are_not() {
+    let (_server, client) = start_http_server(&[]);
+    let conditional = client.with_header("If-Match", "\"1\"");
+    assert_eq!(conditional.post_command("", r#"["SET","k",1]"#).status, 400);
+    let nan = client.post_command("", r#"["EVAL","return {double=0/0}",0]"#);
+    assert_eq!(nan.json()["result"], "nan");
+    let document = "[".repeat(100) + &"]".repeat(100);
+    let lines = format!(r#"[["JSON.SET","k","$","{document}"],["JSON.RESP","k"]]"#);
+    let replies = client.post_command("?atomic", &lines).json();
+    assert!(replies[1]["result"].is_array(), "{replies}");
 }

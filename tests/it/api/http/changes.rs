@@ -5,8 +5,13 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use super::{HttpClient, HttpResponse, start_http_server};
-use crate::kit::{Volume, command, eventually, integer, ok, write_beside_a_slow_shard};
+use super::{
+    HttpClient, HttpResponse, start_cluster_with_http_follower, start_http_server,
+    start_http_server_with_cores,
+};
+use crate::kit::{
+    CORE_COUNTS, Volume, command, eventually, format_reply, integer, ok, write_beside_a_slow_shard,
+};
 
 /// A stream of server-sent events. Each has a name, an id and JSON data.
 pub struct EventStream(BufReader<TcpStream>);
@@ -35,6 +40,13 @@ impl EventStream {
                 _ => {}
             }
         }
+    }
+
+    /// Reads up to the next id, which may have no event.
+    fn next_id(&mut self) -> String {
+        let mut lines = self.0.by_ref().lines().map(Result::unwrap);
+        let id = lines.find_map(|line| Some(line.strip_prefix("id: ")?.to_string()));
+        id.expect("the event stream has an id")
     }
 
     pub fn expect_end(mut self) {
@@ -188,7 +200,127 @@ fn a_stalled_full_or_failed_feed_volume_costs_no_keys_and_the_feed_recovers() {
     expect_recovery();
 }
 
-/// The feed requires `SCAN` permission, shows only keys that the user may access, and ends when the user is disabled.
+#[test]
+fn a_consumer_that_reconnects_before_its_first_change_misses_none() {
+    for (cores, restarts) in CORE_COUNTS.into_iter().zip([false, true]) {
+        let args = ["--change-feed-size", "1mb", "--durability", "high"];
+        let (mut server, client) = start_http_server_with_cores(cores, &args);
+        for round in 0..2 {
+            let id = EventStream::open(&client, "/v1/changes").next_id();
+            if restarts {
+                server.kill();
+                server.launch();
+            }
+            let key = format!("price{round}");
+            assert_eq!(server.client().run(&format!("SET {key} 5")), ok());
+            let resumed = client.with_header("Last-Event-ID", &id);
+            let received = EventStream::open(&resumed, "/v1/changes").read_until_key(&key);
+            assert_eq!(received.len(), 1, "{received:?}");
+        }
+    }
+}
+
+#[test]
+fn the_permission_for_the_feed_lists_no_keys() {
+    let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);
+    let mut admin = server.client();
+    assert_eq!(
+        admin.run("ACL SETUSER app on >token ~own:* +scan|changes"),
+        ok()
+    );
+    assert_eq!(
+        admin.run("ACL SETUSER other on >other ~* +@all -scan"),
+        ok()
+    );
+    let [app, other] =
+        ["Bearer token", "Bearer other"].map(|one| client.with_header("Authorization", one));
+    let mut events = EventStream::open(&app, "/v1/changes");
+    admin.run("SET secret 1");
+    admin.run("SET own:a 1");
+    assert_eq!(events.read_until_key("own:a").len(), 1);
+    assert_eq!(app.request("GET /v1/keys").status, 403);
+    assert_eq!(app.post_command("", r#"["SCAN",0]"#).status, 403);
+    let listed = app.post_command("", r#"["SCAN","changes"]"#);
+    assert_eq!(listed.json()["error"], "ERR invalid cursor");
+
+    assert_eq!(admin.run("ACL LOG RESET"), ok());
+    assert_eq!(other.request("GET /v1/changes").status, 403);
+    assert!(format_reply(&admin.run("ACL LOG")).contains("username other"));
+    assert_eq!(admin.run("ACL SETUSER app -scan"), ok());
+    assert_eq!(app.request("GET /v1/changes").status, 403);
+    eventually("the stream is closed", || {
+        admin.run("SET own:b 1");
+        (events.0.read_line(&mut String::new())).is_ok_and(|bytes| bytes == 0)
+    });
+    assert_eq!(admin.run("CONFIG SET requirepass password"), ok());
+    assert_eq!(client.request("GET /v1/changes").status, 401);
+}
+
+#[test]
+fn a_removed_member_ends_its_feeds_subscriptions_and_waits_until_it_is_added_again() {
+    const REMOVED: &str = "this node was removed";
+    for cores in [1, 4] {
+        let (cluster, http) =
+            start_cluster_with_http_follower(cores, &["--change-feed-size", "1mb"]);
+        let subscribers = ["SUBSCRIBE a", "PSUBSCRIBE __key*", "SSUBSCRIBE a"].map(|line| {
+            let mut subscriber = cluster.connect(2);
+            assert!(format_reply(&subscriber.run(line)).contains("subscribe"));
+            subscriber
+        });
+        let blocked = ["BLPOP queue 0\r\n", "XREAD BLOCK 0 STREAMS log $\r\n"].map(|line| {
+            let mut client = cluster.connect(2);
+            client.send(line.as_bytes()).unwrap();
+            client
+        });
+        eventually("the commands block", || {
+            cluster.info_field(2, "clients", "blocked_clients") == "2"
+        });
+        let mut replica = cluster.connect(2);
+        assert_eq!(replica.run("REPLCONF capa eof capa psync2"), ok());
+        replica.send(b"PSYNC ? -1\r\n").unwrap();
+        assert!(replica.read_line().unwrap().contains("+FULLRESYNC"));
+        let messages = EventStream::open(&http, "/v1/subscribe?channel=a");
+        let mut feed = EventStream::open(&http, "/v1/changes");
+        assert_eq!(cluster.connect(0).run("SET before 1"), ok());
+        let (index, _) = feed.read_until_key("before")[0].clone();
+
+        let change = |verb: &str| {
+            let line = format!("RAFT {verb} {}", cluster.address(2));
+            eventually(verb, || cluster.try_run(0, &line) == Some(ok()));
+        };
+        change("REMOVEPEER");
+        assert_eq!(cluster.connect(0).run("SET missed 1"), ok());
+        feed.expect_end();
+        messages.expect_end();
+        for mut subscriber in subscribers {
+            assert_eq!(subscriber.read_to_end().unwrap(), b"");
+        }
+        for mut client in blocked {
+            assert!(format_reply(&client.reply().unwrap()).contains(REMOVED));
+        }
+        replica.read_to_end().unwrap();
+        let mut client = cluster.connect(2);
+        assert!(client.run("SUBSCRIBE a").text().contains(REMOVED));
+        assert_eq!(client.run("REPLCONF capa eof capa psync2"), ok());
+        client.send(b"PSYNC ? -1\r\n").unwrap();
+        assert!(client.read_line().unwrap().contains(REMOVED));
+        for path in ["GET /v1/changes", "GET /v1/subscribe?channel=a"] {
+            let response = http.request(path);
+            assert_eq!(response.status, 503, "{path}");
+            assert!(response.text().contains(REMOVED), "{}", response.text());
+        }
+
+        change("ADDPEER");
+        let resumed = format!("GET /v1/changes?from={}", index + 1);
+        eventually("the feed continues", || {
+            let mut stream = http.send(&resumed, b"");
+            HttpResponse::read_headers(&mut stream).unwrap().status == 200
+                && EventStream(stream).read_until_key("missed").len() == 1
+        });
+    }
+}
+
+/// The feed is included in `+scan`, shows only keys that the user may access, and ends when the user is disabled.
 #[test]
 fn the_change_feed_enforces_acls() {
     let (server, client) = start_http_server(&["--change-feed-size", "1mb"]);

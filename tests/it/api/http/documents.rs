@@ -62,3 +62,29 @@ fn an_eventual_database_refuses_documents_and_filters() {
         .client()
         .expect(&[("SELECT 14", "OK"), ("DBSIZE", ":0")]);
 }
+
+#[test]
+fn a_key_of_another_type_gives_409_whatever_the_command() {
+    let (server, client) = start_http_server(&[]);
+    server.client().run("SET plain text");
+    for line in [
+        "BF.ADD plain x",
+        "JSON.GET plain",
+        "JSON.SET plain $ 1",
+        "JSON.MSET plain $ 1",
+        "JSON.MERGE plain $ 1",
+        "JSON.DEL plain",
+        "JSON.TYPE plain",
+        "JSON.ARRAPPEND plain $ 1",
+        "JSON.NUMINCRBY plain $ 1",
+        "EVAL return(redis.call('JSON.GET',KEYS[1])) 1 plain",
+    ] {
+        let command = json!(Vec::from_iter(line.split(' ')));
+        let response = client.post_command("", &command.to_string());
+        assert_eq!(response.status, 409, "{line}: {}", response.text());
+        for query in ["", "?atomic"] {
+            let replies = client.post_command(query, &format!("[{command}]")).json();
+            assert_eq!(replies[0]["code"], "WRONGTYPE", "{line}");
+        }
+    }
+}

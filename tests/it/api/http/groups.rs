@@ -366,3 +366,27 @@ fn an_error_that_a_script_returns_is_no_refusal_on_any_route() {
         status == 503
     });
 }
+
+#[test]
+fn values_of_all_sizes_are_read_from_another_group_and_only_if_they_fit_the_budget() {
+    let pair = NodePair::new([2, 2]);
+    split_group(&pair.cluster, 1);
+    let [other, owner] = &pair.clients;
+    for length in [0, 16384, 16385, 16386, 32 << 20] {
+        let value = Vec::from_iter((0..length).map(|index| (index % 251) as u8));
+        let written = owner.request_with_body("PUT /v1/keys/foo", &value);
+        let read = other.request("GET /v1/keys/foo");
+        assert!(read.body == value, "{length}");
+        assert_eq!(read.header("etag"), written.header("etag"));
+    }
+    other.request_with_body("PUT /v1/keys/bar", &vec![b'x'; 32 << 20]);
+    let _unread = [(); 8].map(|()| {
+        let mut stream = other.send("GET /v1/keys/bar", b"");
+        assert_eq!(HttpResponse::read_headers(&mut stream).unwrap().status, 200);
+        stream
+    });
+    let reads = || pair.cluster.info_field(1, "commandstats", "cmdstat_get");
+    let before = reads();
+    assert_eq!(other.request("GET /v1/keys/foo").status, 503);
+    assert_eq!(reads(), before);
+}

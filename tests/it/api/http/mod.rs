@@ -6,12 +6,15 @@ mod bad_requests;
 mod changes;
 mod console;
 mod documents;
+mod eventual;
 mod groups;
 mod health;
 mod metrics;
 mod numbers;
 mod openapi;
 mod sessions;
+mod values;
+mod waiting;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -20,15 +23,31 @@ use serde_json::Value;
 
 pub use changes::EventStream;
 
-use crate::kit::{NodeEndpoint, Server, TEST_TIMEOUT, free_port};
+use crate::kit::{Cluster, NodeEndpoint, SERVER_CORES, Server, TEST_TIMEOUT, free_port};
 
 /// Starts a server with HTTP enabled, and returns a client for it.
 pub fn start_http_server(args: &[&str]) -> (Server, HttpClient) {
+    start_http_server_with_cores(SERVER_CORES, args)
+}
+
+fn start_http_server_with_cores(cores: usize, args: &[&str]) -> (Server, HttpClient) {
     let port = free_port();
     let text = port.to_string();
     let mut all = vec!["--http-port", &text];
     all.extend(args);
-    (Server::start(&all), HttpClient::on_port(port))
+    (Server::with_cores(cores, &all), HttpClient::on_port(port))
+}
+
+/// Starts three voters. Node 2 joins last, so it is a follower, and serves HTTP to the returned client.
+fn start_cluster_with_http_follower(cores: usize, args: &[&str]) -> (Cluster, HttpClient) {
+    let mut cluster = Cluster::on_loopback(3, args).with_cores(&[1, 2, cores]);
+    cluster.bootstrap(2);
+    let client = HttpClient::in_namespace_of(&cluster.endpoint(2), free_port());
+    let (seed, port) = (cluster.address(0), client.port.to_string());
+    cluster.start(2, &["--join", &seed, "--http-port", &port]);
+    cluster.await_writable_voters(3);
+    cluster.await_loaded(2);
+    (cluster, client)
 }
 
 /// An HTTP client that opens a new connection for each request.

@@ -7,7 +7,7 @@ use super::{HttpClient, HttpResponse, start_http_server};
 use crate::kit::{bulk, integer, ok};
 
 /// Posts a list of commands, given as lines separated by commas.
-fn post_list(client: &HttpClient, query: &str, lines: &str) -> HttpResponse {
+pub(super) fn post_list(client: &HttpClient, query: &str, lines: &str) -> HttpResponse {
     let commands = lines
         .split(", ")
         .map(|line| Vec::from_iter(line.split(' ')));
@@ -110,6 +110,8 @@ fn a_request_with_a_command_that_has_no_effect_runs_nothing() {
         ("", "SET a 1, Subscribe a", "/v1/subscribe"),
         ("", "SET a 1, SYNC", "RESP"),
         ("?atomic", "SET a 1, EXEC, SET b 1", "?atomic"),
+        ("?atomic", "SET a 1, WITH DURABILITY low EXEC", "?atomic"),
+        ("?atomic", "SET a 1, DISCARD, SET b 1", "?atomic"),
         (
             "?durability=low",
             "CLIENT DURABILITY all, SET a 1",

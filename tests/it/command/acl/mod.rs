@@ -15,6 +15,7 @@ mod cluster;
 mod files;
 mod in_flight;
 mod logins;
+mod mutual;
 mod restarts;
 mod revocation;
 mod secrets;

@@ -4,6 +4,7 @@
 
 mod nodes;
 mod partitions;
+mod stops;
 
 use std::path::{Path, PathBuf};
 
@@ -45,6 +46,79 @@ fn flushall_empties_eventually_consistent_databases_when_flushdb_is_disabled() {
     });
 }
 
+#[test]
+fn a_refused_flushall_deletes_nothing() {
+    let mut cluster = Cluster::on_loopback(3, &EVENTUAL_ARGS).with_cores(&[4, 1, 1]);
+    cluster.bootstrap(3);
+    let mut connection = select_eventual_database(cluster.connect(0));
+    let lines = [
+        "SET a 1",
+        "SET b 1",
+        "FLUSHALL",
+        "SET c 1",
+        "FLUSHALL 14",
+        "KEYS *",
+    ];
+    let replies = connection.pipeline(&lines).unwrap();
+    assert_eq!(replies[..4], [ok(), ok(), ok(), ok()]);
+    assert!(replies[4].is_error("ERR syntax"));
+    assert_eq!(replies[5], Value::Array(vec![bulk("c")]));
+    cluster.kill(1);
+    cluster.kill(2);
+    let reply = connection.run("FLUSHALL");
+    assert!(
+        reply.is_error("CLUSTERDOWN") || reply.is_error("UNCERTAIN"),
+        "{reply:?}"
+    );
+    assert_eq!(connection.run("GET c"), bulk("1"));
+}
+
+#[test]
+fn flushall_is_refused_where_it_would_skip_the_eventual_databases() {
+    let server = Server::with_cores(2, &[]);
+    let (mut connection, mut other) = (server.client(), server.client());
+    connection.expect(&[
+        ("SET kept 1", "OK"),
+        ("MULTI", "OK"),
+        ("FLUSHALL", "QUEUED"),
+    ]);
+    other.expect(&[("CONFIG SET eventual-databases 14", "OK")]);
+    let mut eventual = connect_to_eventual_database(&server);
+    assert_eq!(eventual.run("SET kept 1"), ok());
+    let is_refusal =
+        |reply: Value| reply.is_error("") && reply.text().contains("FLUSHALL is refused");
+    assert!(is_refusal(connection.run("EXEC")));
+    for db in [0, 14] {
+        connection.expect(&[(&format!("SELECT {db}"), "OK"), ("MULTI", "OK")]);
+        assert!(is_refusal(connection.run("FLUSHALL")));
+        assert!(connection.run("EXEC").is_error("EXECABORT"));
+        assert!(is_refusal(
+            connection.run("EVAL return(redis.call('flushall')) 0")
+        ));
+        connection.expect(&[("EXISTS kept", ":1")]);
+    }
+}
+
+#[test]
+fn wait_is_refused_after_an_eventual_write() {
+    let cluster = Cluster::start_three_nodes(&EVENTUAL_ARGS);
+    let mut connection = select_eventual_database(cluster.connect(0));
+    for lines in [&["SET k v"][..], &["INCR n", "SELECT 0"], &["FLUSHALL"]] {
+        connection.pipeline(lines).unwrap();
+        for wait in ["WAIT 2 0", "WAITAOF 1 0 0"] {
+            let reply = connection.run(wait);
+            assert!(
+                reply.is_error("ERR WAIT and WAITAOF are refused"),
+                "{lines:?}: {reply:?}"
+            );
+        }
+    }
+    let lines = ["SET logged 1", "SELECT 14", "GET k", "WAIT 2 0"];
+    assert_eq!(connection.pipeline(&lines).unwrap()[3], integer(2));
+    let replies = connection.pipeline(&["MULTI", "SET k v", "WAIT 2 0", "EXEC"]);
+    assert!(replies.unwrap()[3].elements()[1].is_error("ERR WAIT"));
+}
+
 /// Commands that could lose updates are rejected, and the error suggests an alternative.
 #[test]
 fn unsupported_commands_are_rejected_with_a_reason() {
@@ -71,6 +145,7 @@ fn unsupported_commands_are_rejected_with_a_reason() {
             "SORT k",
             "WATCH k",
             "WITH DURABILITY high SET k v",
+            "WITH CONSISTENCY linearizable GET k",
         ] {
             let reply = connection.run(line);
             assert!(

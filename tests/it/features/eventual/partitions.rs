@@ -1,13 +1,17 @@
 //! Convergence of eventually consistent databases after network partitions. In these cases KeyDB resurrected deleted
 //! keys or diverged: <https://github.com/Snapchat/KeyDB/issues/83>, and its issues 247, 366 and 390.
 
-use crate::kit::{Cluster, Connection, Value, bulk, integer, ok};
+use crate::kit::{Cluster, Connection, Value, bulk, eventually, integer, ok};
 
 use super::nodes::await_reply_on_all;
 use super::{EVENTUAL_ARGS, select_eventual_database};
 
 fn partitionable_cluster() -> Option<(Cluster, Vec<Connection>)> {
-    let mut cluster = Cluster::with_network(3, &EVENTUAL_ARGS)?;
+    partitionable_cluster_with(&[])
+}
+
+fn partitionable_cluster_with(args: &[&str]) -> Option<(Cluster, Vec<Connection>)> {
+    let mut cluster = Cluster::with_network(3, &[&EVENTUAL_ARGS[..], args].concat())?;
     cluster.bootstrap(3);
     let all = (0..3)
         .map(|node| select_eventual_database(cluster.connect(node)))
@@ -48,7 +52,7 @@ fn nodes_converge_after_conflicting_writes() {
     };
     let agree = |all: &mut [Connection], key: &str| {
         let line = format!("GET {key}");
-        crate::kit::eventually(&format!("all agree on {key}"), || {
+        eventually(&format!("all agree on {key}"), || {
             let replies: Vec<Value> = all.iter_mut().map(|one| one.run(&line)).collect();
             replies
                 .iter()
@@ -76,4 +80,138 @@ fn nodes_converge_after_conflicting_writes() {
     // The last write wins for each key.
     (0..100).for_each(|n| await_reply_on_all(&mut all, &format!("GET key:{n}"), &bulk("new")));
     await_reply_on_all(&mut all, "GET count", &bulk("300"));
+}
+
+/// Each side renews what the other sees expire.
+#[test]
+fn renewals_outlast_an_expiry_on_the_other_side() {
+    let Some((cluster, mut all)) = partitionable_cluster() else {
+        return;
+    };
+    let lines = ["SET a 1", "SET b 1", "INCR count"];
+    all[0].pipeline(&lines).unwrap();
+    await_reply_on_all(&mut all, "DBSIZE", &integer(3));
+    cluster.network().isolate(2);
+    let lines = [
+        "SET a 2 PX 100",
+        "INCR count",
+        "PEXPIRE count 100",
+        "SET c 1",
+    ];
+    all[2].pipeline(&lines).unwrap();
+    all[0].run("PEXPIRE b 100");
+    eventually("the keys expire", || {
+        all[2].run("EXISTS a count") == integer(0) && all[0].run("EXISTS b") == integer(0)
+    });
+    for (node, key) in [(0, "a"), (1, "count"), (2, "b")] {
+        assert_eq!(all[node].run(&format!("EXPIRE {key} 1000")), integer(1));
+    }
+    // It has not seen this key.
+    assert_eq!(all[1].run("DEL c"), integer(0));
+    cluster.network().heal();
+    let expected = Value::Array(vec![bulk("2"), bulk("1"), bulk("2"), Value::Nil]);
+    await_reply_on_all(&mut all, "MGET a b count c", &expected);
+}
+
+/// Kept in full, the tombstones of these keys would take more than `maxmemory`.
+#[test]
+fn a_rate_limiter_neither_fills_the_memory_nor_costs_a_cut_off_node_its_writes() {
+    let Some((cluster, mut all)) = partitionable_cluster_with(&["--maxmemory", "16mb"]) else {
+        return;
+    };
+    all[0].run("SET session ada");
+    await_reply_on_all(&mut all, "GET session", &bulk("ada"));
+    cluster.network().isolate(2);
+    assert_eq!(all[2].run("SET alone yes"), ok());
+    assert_eq!(all[0].run("SET session over PX 1"), ok());
+    // Keys that change before the outage is noticed keep their tombstones.
+    eventually("the others have missed it for a while", || {
+        (0..2).all(|node| {
+            let info = all[node].run("INFO eventual").text();
+            let ages = info.split("heard_s=").skip(1);
+            ages.filter_map(|text| text.split(',').next()?.parse().ok())
+                .any(|age: i64| age > 3)
+        })
+    });
+    for start in (0..160_000).step_by(2000) {
+        let lines = Vec::from_iter((start..start + 2000).map(|n| format!("SET {n} 1 PX 1")));
+        let replies = all[0].pipeline(&lines).unwrap();
+        assert!(
+            replies.iter().all(|reply| *reply == ok()),
+            "after {start} keys"
+        );
+        // Paces the writes, so that a slow machine does not fill the memory with unsent ones.
+        all[0].run(&format!("SET written {start}"));
+        await_reply_on_all(&mut all[..2], "GET written", &bulk(start.to_string()));
+    }
+    assert_eq!(cluster.connect(0).run("SET order 1"), ok());
+    cluster.network().heal();
+    let expected = Value::Array(vec![bulk("yes"), Value::Nil]);
+    await_reply_on_all(&mut all, "MGET alone session", &expected);
+}
+
+#[test]
+fn a_restart_keeps_the_increments_after_a_write_that_was_cut_off() {
+    let Some((mut cluster, mut all)) = partitionable_cluster() else {
+        return;
+    };
+    all[0].run("INCRBY count 1000");
+    await_reply_on_all(&mut all, "GET count", &bulk("1000"));
+    cluster.network().isolate(2);
+    assert_eq!(all[2].run("SET count 100"), ok());
+    // Longer than any clock skew between the nodes.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    all[0].pipeline(&["INCR count", "INCRBY count 2"]).unwrap();
+    cluster.stop(0);
+    cluster.start(0, &[]);
+    all[0] = select_eventual_database(cluster.connect(0));
+    assert_eq!(all[0].run("GET count"), bulk("1003"));
+    cluster.network().heal();
+    await_reply_on_all(&mut all, "GET count", &bulk("103"));
+}
+
+/// Both sides drop tombstones. The majority has restarted, so it knows only from hearsay when the outage began.
+#[test]
+fn deletes_beyond_the_budget_cost_neither_side_its_writes() {
+    const KEYS: i64 = 12_000;
+    let Some((mut cluster, mut all)) = partitionable_cluster_with(&["--maxmemory", "16mb"]) else {
+        return;
+    };
+    let run_for_each_key = |connection: &mut Connection, command: &str| {
+        let lines = Vec::from_iter((0..KEYS).map(|n| command.replace('#', &n.to_string())));
+        for lines in lines.chunks(1000) {
+            let replies = connection.pipeline(lines).unwrap();
+            assert!(!replies.iter().any(|reply| reply.is_error("")), "{command}");
+        }
+    };
+    run_for_each_key(&mut all[0], "SET old:# v");
+    await_reply_on_all(&mut all, "DBSIZE", &integer(KEYS));
+    // The keys must be older than the last exchange in which no node had missed anything.
+    eventually("no node has missed anything", || {
+        (all.iter_mut()).all(|one| !one.run("INFO eventual").text().contains("complete=0"))
+    });
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    cluster.network().isolate(2);
+    assert_eq!(all[2].run("SET alone yes"), ok());
+    for node in [0, 1] {
+        cluster.stop(node);
+        cluster.start(node, &[]);
+        all[node] = select_eventual_database(cluster.connect(node));
+    }
+    assert_eq!(all[0].run("SET unseen yes"), ok());
+    assert_eq!(all[0].run("SET together yes"), ok());
+    run_for_each_key(&mut all[0], "DEL old:#");
+    run_for_each_key(&mut all[2], "DEL missing:#");
+    assert_eq!(all[2].run("DEL unseen"), integer(0));
+    await_reply_on_all(&mut all[..2], "DBSIZE", &integer(2));
+    for node in 0..3 {
+        eventually("tombstones are dropped", || {
+            let count = cluster.info_field(node, "eventual", "eventual_deletes_remembered");
+            count.parse::<i64>().unwrap() < 9000
+        });
+    }
+    cluster.network().heal();
+    let expected = Value::Array(vec![bulk("yes"), bulk("yes"), Value::Nil]);
+    await_reply_on_all(&mut all, "MGET alone together unseen", &expected);
+    await_reply_on_all(&mut all, "DBSIZE", &integer(2));
 }

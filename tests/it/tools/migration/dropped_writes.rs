@@ -22,6 +22,12 @@ fn replicate_from_mock_source(server: &Server) -> (TcpListener, MockSource) {
     (listener, source)
 }
 
+fn reconnect(source: MockSource, listener: &TcpListener) -> MockSource {
+    let offset = source.offset;
+    drop(source);
+    MockSource::accept_at(listener, offset)
+}
+
 /// Has the source set the key `marker`, and waits until the replica has applied it. Returns the number of bytes sent.
 fn replicate_marker_key(
     source: &mut MockSource,
@@ -31,6 +37,11 @@ fn replicate_marker_key(
     let bytes = source.send_commands(&["SELECT 0", &format!("SET marker {marker}")]);
     eventually("the marker key is replicated", || {
         quorate_client.run("GET marker") == bulk(marker)
+    });
+    // `INFO` reports what the connection's core has applied, and the key may be on another one.
+    eventually("the connection's core has caught up", || {
+        let applied = quorate_client.info_field("quorate_source_offset");
+        applied.parse::<usize>().unwrap() >= source.offset
     });
     bytes
 }
@@ -94,8 +105,14 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
             .text()
     };
     let port = listener.local_addr().unwrap().port();
-    let link = format!("redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{port}\"}}");
-    let text = metrics();
+    let labels = format!("{{master_host=\"127.0.0.1\",master_port=\"{port}\"}}");
+    let link = format!("redis_master_link_up{labels}");
+    let applied = format!("redis_slave_repl_offset{labels} {}\n", source.offset);
+    let mut text = String::new();
+    eventually("the scraped core has caught up", || {
+        text = metrics();
+        text.contains(&applied)
+    });
     for line in [
         &format!("{link} 1"),
         "quorate_source_link_up 1",
@@ -108,8 +125,13 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     for (cores, marker) in [(1, "d"), (2, "e")] {
         server.kill();
         server.launch_with_cores(cores);
-        (source, quorate_client) = (MockSource::accept(&listener), server.client());
-        assert!(metrics().contains(&format!("{link} 0")));
+        (source, quorate_client) = (
+            MockSource::accept_at(&listener, source.offset),
+            server.client(),
+        );
+        eventually("the link is reported as down", || {
+            metrics().contains(&format!("{link} 0"))
+        });
         source.send(b"+CONTINUE\r\n");
         replicate_marker_key(&mut source, &mut quorate_client, marker);
         expect_counted(&mut quorate_client);
@@ -119,14 +141,12 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
 
     // A full sync resets the count. This one drops two keys: one in database 20, and one in the eventually consistent
     // database 14.
-    drop(source);
-    let mut source = MockSource::accept(&listener);
+    let mut source = reconnect(source, &listener);
     source.full_sync("two", 5000, b"\xFE\x14\x00\x01k\x01v\xFE\x0E\x00\x01k\x01v");
     replicate_marker_key(&mut source, &mut quorate_client, "f");
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "2");
     assert_eq!(source.highest_acknowledged_offset(), 0);
-    drop(source);
-    let mut source = MockSource::accept(&listener);
+    let mut source = reconnect(source, &listener);
     source.full_sync("three", 9000, b"");
     let sent = replicate_marker_key(&mut source, &mut quorate_client, "g");
     assert_eq!(quorate_client.info_field("quorate_source_left_out"), "0");

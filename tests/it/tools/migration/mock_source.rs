@@ -3,7 +3,9 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, encode, eventually, field, ok};
+use crate::kit::{
+    Cluster, Connection, Server, TEST_TIMEOUT, bulk, encode, eventually, field, format_reply, ok,
+};
 
 /// An RDB file without keys.
 const EMPTY_RDB: &[u8] = b"REDIS0009\xFF\0\0\0\0\0\0\0\0";
@@ -13,32 +15,45 @@ pub(super) struct MockSource {
     stream: TcpStream,
     /// The replica's `PSYNC` command, with its arguments.
     psync_args: Vec<String>,
+    /// The replication offset after the last [`MockSource::send_commands`].
+    pub offset: usize,
 }
 
 impl MockSource {
     /// Accepts the next replica and completes its handshake up to `PSYNC`.
     pub fn accept(listener: &TcpListener) -> MockSource {
+        MockSource::try_accept(listener).expect("the replica disconnected")
+    }
+
+    /// Accepts a replica that has applied the stream up to `offset`. One that is still replaying its log, or has only
+    /// just applied a batch, may ask for an earlier offset first. It would then give up that connection by itself.
+    pub fn accept_at(listener: &TcpListener, offset: usize) -> MockSource {
+        let mut found = None;
+        eventually("the replica asks for the right offset", || {
+            found = MockSource::try_accept(listener).filter(|source| source.offset == offset);
+            found.is_some()
+        });
+        found.unwrap()
+    }
+
+    fn try_accept(listener: &TcpListener) -> Option<MockSource> {
         let (stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-        let mut reader = BufReader::new(stream.try_clone().unwrap());
-        let mut line = || {
-            let mut line = String::new();
-            assert!(
-                reader.read_line(&mut line).unwrap() > 0,
-                "the replica disconnected"
-            );
-            line.trim_end().to_string()
-        };
+        let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
+        let mut line = || lines.next().map(Result::unwrap);
         loop {
-            let count: usize = line()[1..].parse().unwrap();
-            let args: Vec<String> = (0..count).map(|_| (line(), line()).1).collect();
+            let count: usize = line()?[1..].parse().unwrap();
+            let args: Vec<String> = (0..count)
+                .map(|_| line().and(line()))
+                .collect::<Option<_>>()?;
             let reply = match &args[0][..] {
                 "PING" => "+PONG\r\n",
                 "PSYNC" => {
-                    return MockSource {
+                    return Some(MockSource {
                         stream,
+                        offset: args[2].parse().map_or(0, |next: usize| next - 1),
                         psync_args: args,
-                    };
+                    });
                 }
                 _ => "+OK\r\n",
             };
@@ -52,6 +67,7 @@ impl MockSource {
         let file = [magic, records, end].concat();
         self.send(format!("+FULLRESYNC {id} {offset}\r\n${}\r\n", file.len()).as_bytes());
         self.send(&file);
+        self.offset = offset;
     }
 
     /// Waits for the replica's next periodic `REPLCONF ACK`, and returns the highest offset among all unread ones. It
@@ -103,6 +119,7 @@ impl MockSource {
             encode(&line.split(' ').collect::<Vec<_>>(), &mut bytes);
         }
         self.send(&bytes);
+        self.offset += bytes.len();
         bytes.len()
     }
 }
@@ -175,25 +192,92 @@ fn replication_survives_unusual_and_forbidden_commands() {
     });
 }
 
-#[test]
-fn a_transaction_that_exceeds_a_log_entry_is_counted() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+/// Starts three nodes that follow a source and have `a` and `b` set to 0. Their log entries hold 1,000 bytes of its writes.
+fn follow_with_small_entries() -> (Cluster, TcpListener, MockSource) {
+    // An unplanned election would end the link.
+    let args = ["--cluster-election-ms", "3000"];
+    let mut cluster = Cluster::on_loopback(3, &args).with_cores(&[4, 1, 2]);
+    cluster.set_environment(&[("QUORATE_SOURCE_BATCH_BYTES", "1000")]);
+    let listener = cluster.endpoint(0).listen();
     let port = listener.local_addr().unwrap().port();
-    let server = Server::with_cores(2, &[]);
-    let mut client = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
-    assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
+    cluster.bootstrap(3);
+    cluster.await_writable_voters(3);
+    let line = format!("REPLICAOF 127.0.0.1 {port}");
+    let replies = cluster
+        .connect(cluster.leader())
+        .pipeline(&["FLUSHALL", &line]);
+    assert_eq!(replies.unwrap(), [ok(), ok()]);
     let mut source = MockSource::accept(&listener);
     source.full_sync("one", 100, b"");
-    source.send_commands(&["MULTI", "SET small 1", "SET small 2", "EXEC", "MULTI"]);
-    let mut write = Vec::new();
-    encode(&["SET", "large", &"x".repeat(8 << 20)], &mut write);
-    (0..65).for_each(|_| source.send(&write));
-    source.send_commands(&["SET last 1", "EXEC"]);
-    eventually("the last write is applied", || {
-        client.run("GET last") == bulk("1")
-    });
-    for (name, count) in [("divided", "1"), ("left_out", "0")] {
-        let name = format!("quorate_source_{name}");
-        assert_eq!(replication_field(&mut client, &name), count);
+    source.send_commands(&["MSET a 0 b 0"]);
+    await_everywhere(&cluster, "MGET a b", "[0 0]");
+    (cluster, listener, source)
+}
+
+fn await_everywhere(cluster: &Cluster, line: &str, expected: &str) {
+    for node in (0..3).filter(|node| cluster.is_running(*node)) {
+        eventually(&format!("{line} replies {expected}"), || {
+            let reply = cluster.try_run(node, line);
+            reply.is_some_and(|reply| format_reply(&reply).starts_with(expected))
+        });
     }
+}
+
+const UNFINISHED: &str = "-LOADING a large transaction";
+
+#[test]
+fn no_client_reads_a_part_of_a_transaction_that_exceeds_a_log_entry() {
+    let (mut cluster, listener, mut source) = follow_with_small_entries();
+    let large = format!("APPEND large {}", "x".repeat(2000));
+    source.send_commands(&["MULTI", "INCR a", &large]);
+    await_everywhere(&cluster, "GET a", UNFINISHED);
+    let script = "EVAL return(redis.call('get',KEYS[1])) 1 a";
+    for line in ["MGET a b", "KEYS *", "WITH CONSISTENCY stale GET a", script] {
+        await_everywhere(&cluster, line, UNFINISHED);
+    }
+
+    // All nodes restart, one of them from a checkpoint.
+    assert_eq!(cluster.connect(0).run("SAVE"), ok());
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.start(node, &[]));
+    await_everywhere(&cluster, "GET a", UNFINISHED);
+    let mut source = MockSource::accept(&listener);
+    let mut applied = Vec::new();
+    for line in ["MSET a 0 b 0", "MULTI", "INCR a"] {
+        encode(&Vec::from_iter(line.split(' ')), &mut applied);
+    }
+    assert_eq!(source.psync_args[2], (101 + applied.len()).to_string());
+    source.send(b"+CONTINUE\r\n");
+    source.send_commands(&[&large, "INCR b"]);
+    let offset = |cluster: &Cluster| {
+        let offset = cluster.info_field(0, "replication", "quorate_source_offset");
+        offset.parse::<usize>().unwrap()
+    };
+    eventually("a further part is applied", || offset(&cluster) > 2000);
+    assert!(format_reply(&cluster.connect(0).run("MGET a b")).starts_with(UNFINISHED));
+    source.send_commands(&["EXEC"]);
+    await_everywhere(&cluster, "MGET a b", "[1 1]");
+    await_everywhere(&cluster, "STRLEN large", ":2000");
+    cluster.expect_equal_digests();
+}
+
+#[test]
+fn a_part_of_a_transaction_is_replaced_by_a_full_sync_or_served_after_a_confirmation() {
+    let (cluster, listener, mut source) = follow_with_small_entries();
+    let large = format!("SET large {}", "x".repeat(2000));
+    source.send_commands(&["MULTI", "INCR a", &large]);
+    await_everywhere(&cluster, "GET a", UNFINISHED);
+    drop(source);
+    let mut source = MockSource::accept(&listener);
+    source.full_sync("two", 100, b"");
+    await_everywhere(&cluster, "DBSIZE", ":0");
+
+    source.send_commands(&["MULTI", "INCR a", &large]);
+    await_everywhere(&cluster, "GET a", UNFINISHED);
+    let mut client = cluster.connect(cluster.follower());
+    let refusal = client.run("REPLICAOF NO ONE");
+    assert!(refusal.is_error("ERR a large transaction"), "{refusal:?}");
+    await_everywhere(&cluster, "GET a", UNFINISHED);
+    assert_eq!(client.run("REPLICAOF NO ONE"), ok());
+    assert_eq!(client.run("GET a"), bulk("1"));
 }

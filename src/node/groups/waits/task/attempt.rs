@@ -63,7 +63,10 @@ impl Task {
             encode_guards(self.spec.group, self.waiter.db, keys.into_iter())
         };
         let commands = parts.iter().map(|part| self.encode_attempt(*part));
-        let Some(replies) = self.run_together(commands, &guards).await else {
+        let Some(replies) = self
+            .run_together(commands, &guards, self.durability())
+            .await
+        else {
             self.waiter
                 .actions
                 .borrow_mut()
@@ -75,6 +78,8 @@ impl Task {
         let has_failed = replies
             .iter()
             .any(|one| one.is_uncertain() || is_outage(one));
+        self.has_seen_all_empty |=
+            parts.len() == self.parts.len() && replies.iter().all(|one| is_null_reply(one.bytes()));
         self.on_attempt_replies(&parts, replies)?;
         if has_failed {
             // Any of the groups may be the reason.
@@ -124,16 +129,23 @@ impl Task {
 
     /// Runs the first probes at one instant, so that ids such as `$` mean the same time in all streams.
     pub(super) async fn resolve_ids(&mut self) -> Progress {
-        let probes = self
-            .parts
-            .iter()
-            .map(|part| part.encode_probe(self.waiter.db));
-        let replies = self.run_together(probes, &[]).await.expect("no guards");
+        let replies = self.probe_together().await;
         self.has_fresh_probes = true;
         for (part, reply) in replies.into_iter().enumerate() {
             self.on_probe_reply(part, reply)?;
         }
         Continue(())
+    }
+
+    /// Probes all parts at one instant.
+    pub(super) async fn probe_together(&self) -> Vec<ForwardedCommandReply> {
+        let probes = self
+            .parts
+            .iter()
+            .map(|part| part.encode_probe(self.waiter.db));
+        self.run_together(probes, &[], None)
+            .await
+            .expect("no guards")
     }
 
     fn encode_attempt(&self, part: usize) -> Vec<u8> {
@@ -170,20 +182,21 @@ impl Task {
         )
     }
 
-    /// Returns `None` if a guard does not hold.
+    /// Runs reads, or writes if there is a `durability`. Returns `None` if a guard does not hold.
     async fn run_together(
         &self,
         commands: impl Iterator<Item = Vec<u8>>,
         guards: &[u8],
+        durability: Option<Durability>,
     ) -> Option<Vec<ForwardedCommandReply>> {
         let part = |command| ForwardedCommand {
             caller: Caller {
-                is_read: !self.spec.writes(),
+                is_read: durability.is_none(),
                 ..self.waiter.request.caller
             },
             placement: Placement::SeveralSlots,
             command,
-            durability: self.durability().unwrap_or(Durability::Low),
+            durability: durability.unwrap_or(Durability::Low),
             returned_by_group: None,
         };
         let parts = commands.map(part).collect();

@@ -34,6 +34,12 @@ impl Stamp {
         Stamp(self.0 + ((1000 / 16) << 24))
     }
 
+    /// The milliseconds from `earlier` to this timestamp.
+    pub fn ms_since(self, earlier: Stamp) -> u64 {
+        let ms = |stamp: Stamp| (stamp.0 >> 24) << 4 | (stamp.0 >> 8) & 15;
+        ms(self).saturating_sub(ms(earlier))
+    }
+
     /// The next higher timestamp.
     #[inline]
     pub fn next(self) -> Stamp {

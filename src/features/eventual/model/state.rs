@@ -25,6 +25,10 @@ pub struct KeyStamps {
 }
 
 impl KeyStamps {
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at_ms != 0 && self.expires_at_ms <= now_ms
+    }
+
     /// For a key that no longer exists, the timestamp at which it was deleted or expired.
     pub fn deletion_stamp(&self, now_ms: u64) -> Stamp {
         let end = self.write_stamp.max(self.expiry_stamp);
@@ -77,8 +81,23 @@ impl CrdtState {
 
     /// Whether the key has data and has not expired.
     pub fn is_live(&self, now_ms: u64) -> bool {
-        let expires_at_ms = self.stamps.expires_at_ms;
-        self.has_data() && (expires_at_ms == 0 || expires_at_ms > now_ms)
+        self.has_data() && !self.stamps.has_expired(now_ms)
+    }
+
+    /// Whether a counter contribution started at `stamp` or later.
+    pub fn has_contribution_since(&self, stamp: Stamp) -> bool {
+        (self.contributions.iter()).any(|contribution| contribution.start_stamp >= stamp)
+    }
+
+    /// Whether merging `self` would tell a node that has `other` anything that its clients can see.
+    pub fn differs_from(&self, other: &CrdtState, now_ms: u64) -> bool {
+        let stamps = KeyStamps {
+            newest_stamp: other.stamps.newest_stamp,
+            ..self.stamps
+        };
+        stamps != other.stamps
+            || self.is_live(now_ms)
+                && (&self.contributions, &self.value) != (&other.contributions, &other.value)
     }
 
     /// The timestamp at which the value was written, if there is one, and the start timestamp of each counter
@@ -136,33 +155,19 @@ impl CrdtState {
             self.value.clone_from(&other.value);
         }
         for contribution in &other.contributions {
-            match self
-                .contributions
-                .binary_search_by_key(&contribution.id, |existing| existing.id)
-            {
-                Ok(index) => {
-                    self.contributions[index] = self.contributions[index].max(*contribution)
-                }
-                Err(index) => self.contributions.insert(index, *contribution),
-            }
+            self.add_contribution(*contribution);
         }
         self.contributions
             .retain(|contribution| contribution.start_stamp >= written);
     }
 
-    /// Like [`Self::merge`], for a node that has received all data up to the timestamp `purge_watermark` and has purged
-    /// the tombstones up to it. Incoming data from before that timestamp that is missing locally must have been
-    /// deleted, so it is dropped. The exception is a key that still has even older data locally: a delete would have
-    /// removed that data too, so there was no delete.
-    pub fn merge_after_purge(&mut self, other: &CrdtState, purge_watermark: Stamp) {
-        let first = self.start_stamps().min().unwrap_or(Stamp::INFINITY);
-        let deleted = other
-            .start_stamps()
-            .filter(|start| *start <= purge_watermark && *start < first);
-        if let Some(last) = deleted.max() {
-            self.merge(&CrdtState::from_deletion_stamp(last.next()));
+    /// Adds a counter contribution, or replaces an earlier state of it.
+    pub fn add_contribution(&mut self, contribution: CounterContribution) {
+        let all = &mut self.contributions;
+        match all.binary_search_by_key(&contribution.id, |existing| existing.id) {
+            Ok(index) => all[index] = all[index].max(contribution),
+            Err(index) => all.insert(index, contribution),
         }
-        self.merge(other);
     }
 }
 
@@ -284,32 +289,6 @@ mod tests {
         ] {
             local.merge(&other);
             assert_eq!(local, set("y", 100));
-        }
-    }
-
-    #[test]
-    fn deleted_data_stays_deleted_after_its_tombstone_is_purged() {
-        // Each case: the start timestamps of the local and the incoming contribution, the timestamp up to which
-        // tombstones are purged, and the expected value.
-        for (ours, theirs, purge_watermark, sum) in [
-            (None, 5, 9, None),
-            (None, 5, 4, Some("1000")),
-            (Some(20), 5, 9, Some("1")),
-            (Some(20), 15, 9, Some("1001")),
-            // A delete of the newer contribution would also have removed the older one.
-            (Some(3), 5, 9, Some("1001")),
-        ] {
-            let mut local = ours.map_or_else(CrdtState::default, |started| counter(started, 1, 1));
-            local.merge_after_purge(&counter(theirs, 2, 1000), Stamp(purge_watermark));
-            assert_eq!(
-                local.visible_value(),
-                sum.map(Vec::from),
-                "{ours:?} {theirs} {purge_watermark}"
-            );
-            // The stale node converges too.
-            let mut stale = counter(theirs, 2, 1000);
-            stale.merge(&local);
-            assert_eq!(stale.visible_value(), local.visible_value());
         }
     }
 }

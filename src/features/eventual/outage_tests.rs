@@ -1,0 +1,174 @@
+//! Node 0 cannot reach node 1, and its tombstones exceed their budget.
+
+use super::*;
+
+/// Enough for about 150 tombstones.
+const BUDGET_BYTES: usize = 20_000;
+
+struct Outage {
+    cluster: TestCluster,
+    /// What node 0 knows.
+    progress: PeerProgress,
+}
+
+impl Outage {
+    /// Both nodes get the writes `early` in good time, and `late` at the last moment. Node 0 notices the outage three
+    /// seconds later.
+    fn after(early: &[&str], late: &[&str]) -> Outage {
+        let mut cluster = TestCluster::new(&[1, 1]);
+        early.iter().for_each(|line| drop(cluster.run(0, line)));
+        cluster.now_ms += 5000;
+        cluster.sync_until_converged();
+        let received_until = Stamp::from_unix_ms(cluster.now_ms);
+        cluster.now_ms += 50;
+        late.iter().for_each(|line| drop(cluster.run(0, line)));
+        cluster.push_changes(|| false);
+        cluster.now_ms += 50;
+        let progress = PeerProgress {
+            compared_until: cluster.nodes[0].compared_until(1),
+            compared_with_reachable: Stamp::INFINITY,
+            received_until,
+            outage_start: Stamp::from_unix_ms(cluster.now_ms + 3000),
+            delivered_to_reachable: Stamp::INFINITY,
+            ..PeerProgress::default()
+        };
+        Outage { cluster, progress }
+    }
+
+    /// Runs the commands `count` times on node 0, once per ms, with a number for `#`. Then it collects. Returns how
+    /// many tombstones are left.
+    fn churn(&mut self, commands: &[&str], count: usize) -> usize {
+        let cluster = &mut self.cluster;
+        for n in 0..count {
+            cluster.now_ms += 1;
+            for command in commands {
+                cluster.run(0, &command.replace('#', &n.to_string()));
+            }
+        }
+        cluster.now_ms += 5000;
+        let node = &mut cluster.nodes[0];
+        node.replicas[0].expire(cluster.now_ms, &mut 100_000, EventSet::NONE);
+        for _ in 0..60 {
+            node.replicas[0].set_tombstone_budget(BUDGET_BYTES, false);
+            node.collect(self.progress, cluster.now_ms);
+        }
+        node.replicas[0].stats().tombstones
+    }
+
+    fn watermark(&self) -> Stamp {
+        self.cluster.purge_watermark(0)
+    }
+
+    fn heal_and_expect(mut self, expected: &[(&str, Option<&str>)]) {
+        self.cluster.nodes[0].replicas[0].set_peer_progress(PeerProgress::default());
+        // What was pushed during the outage is lost.
+        (0..2).for_each(|node| drop(self.cluster.take_changes(node)));
+        self.cluster.sync_until_converged();
+        for (key, value) in expected {
+            for node in 0..2 {
+                let found = self.cluster.get(node, key);
+                assert_eq!(found.as_deref(), *value, "{key} on {node}");
+            }
+        }
+    }
+}
+
+#[test]
+fn expired_keys_make_room_before_deleted_ones() {
+    let mut outage = Outage::after(&[], &[]);
+    assert_eq!(outage.churn(&["del few#"], 50), 50);
+    let left = outage.churn(&["set brief# 1 px 10"], 2000);
+    assert!((50..160).contains(&left), "{left}");
+    outage.cluster.run(1, "set other v");
+    outage.heal_and_expect(&[("other", Some("v"))]);
+}
+
+/// The flood begins before the outage is noticed.
+#[test]
+fn a_flood_of_deletes_neither_loses_a_write_nor_revives_a_key() {
+    for flood in [&["del x#"][..], &["set x# v", "del x#"]] {
+        for count in [1000, 6000] {
+            let mut outage = Outage::after(&["set early v", "incrby hits 100"], &["set late v"]);
+            outage.cluster.run(1, "set first v");
+            for key in ["early", "hits", "late"] {
+                outage.cluster.run(0, &format!("del {key}"));
+            }
+            let left = outage.churn(flood, count);
+            assert!(left < 160, "{flood:?}: {left}");
+            for line in ["set last v", "expire early 3600", "incr hits"] {
+                outage.cluster.run(1, line);
+            }
+            outage.heal_and_expect(&[
+                ("first", Some("v")),
+                ("last", Some("v")),
+                ("hits", Some("1")),
+                ("early", None),
+                ("late", None),
+            ]);
+        }
+    }
+}
+
+#[test]
+fn the_watermark_stands_in_for_the_tombstones_of_old_keys_only_with_a_quorum() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set old{n} v")));
+    for (lacks_quorum, left) in [(false, 0), (true, 1000)] {
+        let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
+        outage.progress.lacks_quorum = lacks_quorum;
+        outage.cluster.run(1, "set alone v");
+        outage.churn(&[], 0);
+        // The tombstone must remember the old data, not this.
+        outage.churn(&["set old# new"], 1000);
+        assert_eq!(outage.churn(&["del old#"], 1000), left);
+        assert_eq!(outage.watermark() == Stamp::default(), lacks_quorum);
+        outage.cluster.run(1, "set unseen v");
+        assert_eq!(outage.churn(&["del unseen"], 1), left + 1);
+        outage.heal_and_expect(&[
+            ("alone", Some("v")),
+            ("unseen", None),
+            ("old0", None),
+            ("old999", None),
+        ]);
+    }
+}
+
+#[test]
+fn a_node_that_restarted_empty_refuses_none_of_the_old_data() {
+    let mut outage = Outage::after(&["set old v", "incrby hits 7"], &[]);
+    outage.cluster.nodes[0] = Node::new(1);
+    (
+        outage.progress.compared_until,
+        outage.progress.received_until,
+    ) = (Stamp(0), Stamp(1));
+    assert!(outage.churn(&["set x# v", "del x#"], 6000) < 160);
+    outage.heal_and_expect(&[("old", Some("v")), ("hits", Some("7"))]);
+}
+
+#[test]
+fn without_a_quorum_the_newest_deletes_of_missing_keys_have_their_effect() {
+    let mut outage = Outage::after(&["set old v"], &[]);
+    outage.progress.lacks_quorum = true;
+    outage.cluster.run(1, "set unseen v");
+    outage.cluster.run(0, "del old");
+    assert!(outage.churn(&["del x#"], 1000) < 160);
+    // The budget is exceeded when the delete arrives.
+    for n in 0..1000 {
+        outage.cluster.now_ms += 1;
+        outage.cluster.run(0, &format!("del y{n}"));
+    }
+    outage.cluster.nodes[0].replicas[0].set_tombstone_budget(BUDGET_BYTES, false);
+    assert!(outage.churn(&["del unseen"], 1) < 160);
+    assert_eq!(outage.watermark(), Stamp::default());
+    outage.heal_and_expect(&[("old", None), ("unseen", None)]);
+}
+
+/// Otherwise two nodes would keep handing each other what they have dropped.
+#[test]
+fn a_dropped_tombstone_is_not_fetched_again() {
+    let mut outage = Outage::after(&[], &[]);
+    (0..1000).for_each(|n| drop(outage.cluster.run(0, &format!("del x{n}"))));
+    let records = outage.cluster.take_changes(0);
+    assert_eq!(outage.churn(&[], 0), 0);
+    outage.cluster.merge_into_node(1, 0, &records);
+    assert_eq!(outage.cluster.nodes[0].replicas[0].stats().tombstones, 0);
+}

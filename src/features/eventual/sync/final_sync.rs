@@ -1,0 +1,110 @@
+//! The last step of an orderly stop: the node makes sure that its peers have its data, which exists only in memory.
+//! It ends because each request to a peer or a core has a timeout.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::base::clock;
+use crate::base::limits::EVENTUAL_FINAL_SYNC_RECEIVE_MS;
+use crate::features::eventual::{Stamp, SyncRequest};
+use crate::rt;
+
+use super::exchange::PeerSync;
+use super::peer::Peer;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum FinalSync {
+    #[default]
+    NotStarted,
+    Running,
+    Done,
+}
+
+impl PeerSync {
+    /// Starts the final sync, unless it has started. No client may write any more.
+    pub fn start_final_sync(self: &Rc<Self>) {
+        if self.final_sync.get() != FinalSync::NotStarted {
+            return;
+        }
+        self.final_sync.set(FinalSync::Running);
+        let sync = self.clone();
+        rt::spawn(async move {
+            if sync.run_final_sync().await != Some(true) {
+                tracing::warn!("eventual databases: no other node has taken over this node's data");
+            }
+            sync.final_sync.set(FinalSync::Done);
+        });
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.final_sync.get() != FinalSync::NotStarted
+    }
+
+    /// Pushes all changed keys, and waits for the peers that have not failed since `started_ms`.
+    async fn push_all_changes(self: &Rc<Self>, peers: &[Rc<Peer>], started_ms: u64) -> Option<()> {
+        loop {
+            let responses = self.query_cores(SyncRequest::PushChanges).await?;
+            // Also without changes, to find out who answers.
+            self.push_to_peers(&Bytes::new());
+            let is_awaited = |peer: &Rc<Peer>| {
+                let is_hopeless = !peer.is_reachable(clock::monotonic_ms())
+                    && peers
+                        .iter()
+                        .any(|other| other.last_answered_ms.get() >= started_ms);
+                peer.is_sending.get() && peer.last_failed_ms.get() < started_ms && !is_hopeless
+            };
+            while peers.iter().any(is_awaited) {
+                rt::sleep(POLL_INTERVAL).await;
+            }
+            if responses.iter().all(Vec::is_empty) {
+                return Some(());
+            }
+        }
+    }
+
+    /// Waits briefly until this node has the peers' changes up to `stamp`. Each heartbeat makes a peer push them.
+    async fn await_changes(self: &Rc<Self>, peers: &[Rc<Peer>], stamp: Stamp) {
+        let deadline_ms = clock::monotonic_ms() + EVENTUAL_FINAL_SYNC_RECEIVE_MS;
+        let is_awaited = |peer: &Rc<Peer>| {
+            peer.received_until.get() < stamp && peer.is_reachable(clock::monotonic_ms())
+        };
+        while peers.iter().any(is_awaited) && clock::monotonic_ms() < deadline_ms {
+            self.push_to_peers(&Bytes::new());
+            rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether a node that stays has all the data, or there is none to hand over.
+    async fn run_final_sync(self: &Rc<Self>) -> Option<bool> {
+        let (started_ms, peers) = (clock::monotonic_ms(), self.peer_list());
+        let after_last_write = Stamp::from_unix_ms(clock::now_ms() + 1);
+        let has_answered = |peer: &&Rc<Peer>| peer.last_answered_ms.get() >= started_ms;
+        self.push_all_changes(&peers, started_ms).await?;
+        self.await_changes(&peers, after_last_write).await;
+        self.query_cores(SyncRequest::SplitCounters(self.received_until()))
+            .await?;
+        self.push_all_changes(&peers, started_ms).await?;
+        if self.is_initial_sync_pending.get() || peers.is_empty() {
+            return Some(true);
+        }
+        let mut others = Vec::from_iter(peers.iter().filter(has_answered));
+        others.retain(|peer| !peer.is_stopping.get());
+        others.sort_by_key(|peer| peer.is_initial_sync_pending.get());
+        let mut has_successor = false;
+        for peer in others {
+            // A peer that is loading can get the rest from another one.
+            if has_successor && peer.is_initial_sync_pending.get() {
+                break;
+            }
+            has_successor |= peer.is_complete() || {
+                tracing::info!("eventual databases: sending node {} what it lacks", peer.id);
+                self.compare_all_keys(peer, true).await.is_some()
+            };
+        }
+        Some(has_successor)
+    }
+}
