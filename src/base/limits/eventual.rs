@@ -38,9 +38,6 @@ pub const EVENTUAL_CLOCK_ERROR_MS: u64 = if cfg!(feature = "sim") { 500 } else {
 /// How long a core of a stopping node waits for another one that does not respond, and may have failed.
 pub const EVENTUAL_FINAL_SYNC_STALL_MS: u64 = 4000;
 
-/// How long a stopping node waits for the last changes of its peers. Without them, its counters take more memory.
-pub const EVENTUAL_FINAL_SYNC_RECEIVE_MS: u64 = 250;
-
 /// For this long after its last peer was removed, a node still accepts that peer's last changes, and so keeps tombstones.
 pub const EVENTUAL_REMOVED_PEER_MS: u64 = 30_000;
 

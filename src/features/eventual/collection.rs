@@ -18,9 +18,9 @@
 //! |---|---|---|
 //! | *unshared*: from after the outage's start, or absent | cannot have it | first, the older half at a time |
 //! | *covered*: from before `received_until` | has it | next; the watermark stands in |
-//! | *doubtful*: from the seconds in between | may have it | last, the newer half at a time; the key may come back |
+//! | *doubtful*: from the seconds in between | may have it | last; a filter stands in (`deleted_keys.rs`) |
 //!
-//! Only a node with a quorum drops the last two kinds, because the raised watermark also refuses the other side's
+//! Only a node with a quorum drops the last two kinds, because their stand-ins also refuse the other side's
 //! renewals of keys that have expired here. They cannot outnumber the keys that existed when the outage began.
 
 use crate::base::clock;
@@ -30,6 +30,7 @@ use crate::base::limits::{
 };
 use crate::data::keyspace::{EntryRef, Hash64};
 
+use super::deleted_keys::DeletedKeys;
 use super::metadata::DatabaseMetadata;
 use super::model::{KeyStamps, Stamp};
 use super::replica::Replica;
@@ -37,6 +38,9 @@ use super::tombstones::{ExpiredData, Tombstone};
 
 /// While memory is short, the collector visits this many tombstones for each new one.
 const VISITS_PER_NEW_TOMBSTONE: usize = 4;
+
+/// The filter of deleted keys takes the budget divided by this.
+const FILTER_DIVISOR: usize = 4;
 
 /// What the other members are known to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -72,6 +76,8 @@ pub struct Collector {
     visits_due: usize,
     /// The newest tombstone that was dropped to meet the budget in this outage. Older ones are not fetched again.
     pub dropped_until: Stamp,
+    /// The keys of the doubtful tombstones that were dropped, until every member has compared its keys since.
+    pub deleted_keys: Option<DeletedKeys>,
     /// The tombstones that stay unless they exceed the budget: those that this pass has found so far, and those of the
     /// last pass.
     pinned: Pinned,
@@ -101,7 +107,7 @@ impl Sharing {
 struct Pinned {
     unshared: Tally,
     covered_bytes: usize,
-    doubtful: Tally,
+    doubtful_bytes: usize,
 }
 
 /// The size of some tombstones, and the lowest and highest of the timestamps by which they are dropped.
@@ -130,12 +136,12 @@ impl Pinned {
         match Sharing::of(tombstone, progress) {
             Sharing::Unshared => self.unshared.add(bytes, end),
             Sharing::Covered => self.covered_bytes += bytes,
-            Sharing::Doubtful => self.doubtful.add(bytes, tombstone.data_stamp),
+            Sharing::Doubtful => self.doubtful_bytes += bytes,
         }
     }
 
     fn shared_bytes(&self) -> usize {
-        self.covered_bytes + self.doubtful.bytes
+        self.covered_bytes + self.doubtful_bytes
     }
 
     fn bytes(&self) -> usize {
@@ -148,6 +154,8 @@ enum Verdict {
     Remove(Stamp),
     /// The same, although an unreachable member lacks it.
     Drop(Stamp),
+    /// Remove it, and add its key to the filter.
+    Filter,
     /// It stays unless the tombstones exceed their budget.
     Pinned,
     /// It can be dropped later, if memory is short.
@@ -164,6 +172,7 @@ impl Default for Collector {
             cursor: (0, 0),
             visits_due: 0,
             dropped_until: Stamp::default(),
+            deleted_keys: None,
             pinned: Pinned::default(),
             last_pinned: Pinned::default(),
         }
@@ -184,27 +193,38 @@ impl Collector {
         !self.is_memory_short && newest > self.progress.delivered_to_all
     }
 
-    /// If a pinned tombstone, which dates from `end`, is dropped to meet the budget: the watermark that this needs.
-    fn watermark_for_drop(&self, tombstone: &Tombstone, end: Stamp) -> Option<Stamp> {
+    pub fn filter_bytes(&self) -> usize {
+        self.deleted_keys.as_ref().map_or(0, DeletedKeys::bytes)
+    }
+
+    /// The timestamp up to which this key's data may have lost its tombstone to the filter, or zero.
+    #[inline]
+    pub fn watermark_of(&self, db: u8, hash: Hash64) -> Stamp {
+        let filter = self.deleted_keys.as_ref();
+        (filter.filter(|keys| keys.contains(db, hash))).map_or(Stamp(0), DeletedKeys::watermark)
+    }
+
+    /// Decides whether a pinned tombstone, which dates from `end`, is dropped to meet the budget.
+    fn judge_pinned(&self, tombstone: &Tombstone, end: Stamp) -> Verdict {
         let (progress, pinned, budget) = (&self.progress, &self.last_pinned, self.budget_bytes);
         if pinned.bytes() <= budget
             || progress.outage_start == Stamp::default()
             || end > progress.compared_with_reachable
         {
-            return None;
+            return Verdict::Pinned;
         }
         let is_excessive = |bytes: usize| bytes > budget / 2 && !progress.lacks_quorum;
-        let is_dropped = match Sharing::of(tombstone, progress) {
-            // New deletes need room even if the other kinds fill the budget.
-            Sharing::Unshared if pinned.unshared.bytes <= budget / 4 => false,
-            Sharing::Unshared => return (end <= pinned.unshared.middle()?).then(Stamp::default),
-            Sharing::Covered => is_excessive(pinned.shared_bytes()),
-            Sharing::Doubtful => {
-                is_excessive(pinned.doubtful.bytes)
-                    && tombstone.data_stamp >= pinned.doubtful.middle()?
+        // New deletes need room even if the other kinds fill the budget.
+        let is_in_older_half =
+            pinned.unshared.bytes > budget / 4 && Some(end) <= pinned.unshared.middle();
+        match Sharing::of(tombstone, progress) {
+            Sharing::Unshared if is_in_older_half => Verdict::Drop(Stamp::default()),
+            Sharing::Covered if is_excessive(pinned.shared_bytes()) => {
+                Verdict::Drop(progress.received_until)
             }
-        };
-        is_dropped.then_some(progress.received_until)
+            Sharing::Doubtful if is_excessive(pinned.doubtful_bytes) => Verdict::Filter,
+            _ => Verdict::Pinned,
+        }
     }
 }
 
@@ -213,6 +233,7 @@ impl Replica {
     pub fn set_tombstone_budget(&mut self, budget_bytes: usize, is_node_full: bool) {
         let all = self.metadata_by_db.iter();
         let bytes: usize = all.map(|metadata| metadata.tombstones.bytes()).sum();
+        let budget_bytes = budget_bytes - self.collector.filter_bytes().min(budget_bytes / 2);
         self.collector.budget_bytes = budget_bytes;
         self.collector.excess_bytes = bytes.saturating_sub(budget_bytes);
         self.collector.is_memory_short = is_node_full || bytes > budget_bytes / 2;
@@ -225,6 +246,10 @@ impl Replica {
                 metadata.exposed_keys = Default::default();
             }
             self.collector.dropped_until = Stamp::default();
+        }
+        let is_compared = |keys: &mut DeletedKeys| keys.watermark() <= progress.compared_until;
+        if let Some(keys) = self.collector.deleted_keys.take_if(is_compared) {
+            self.purge_watermark = self.purge_watermark.max(keys.watermark());
         }
         let tombstones = self.stats().tombstones;
         let collector = &mut self.collector;
@@ -354,6 +379,13 @@ impl Replica {
                     dropped_until = dropped_until.max(tombstone.stamps.deletion_stamp(now_ms));
                     removed.push(position);
                 }
+                Verdict::Filter => {
+                    let new = || DeletedKeys::new(self.collector.budget_bytes / FILTER_DIVISOR);
+                    let keys = self.collector.deleted_keys.get_or_insert_with(new);
+                    keys.insert(db as u8, Hash64::from_sort_key(position), tombstone.data_stamp);
+                    dropped_until = dropped_until.max(tombstone.stamps.deletion_stamp(now_ms));
+                    removed.push(position);
+                }
                 _ if tombstone.data.is_some() => {
                     let is_kept = self.collector.keeps_data(tombstone.stamps.newest_stamp);
                     released.extend((!is_kept).then_some(position));
@@ -409,8 +441,7 @@ impl Replica {
         match (stamps.has_expired(now_ms), is_exposed) {
             (true, false) if is_droppable => Verdict::Remove(covered),
             (true, false) => Verdict::Kept,
-            _ => (self.collector.watermark_for_drop(tombstone, end))
-                .map_or(Verdict::Pinned, Verdict::Drop),
+            _ => self.collector.judge_pinned(tombstone, end),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::base::error::ErrorCode;
 use crate::base::layout::Layout;
 use crate::base::limits::EVENTUAL_FINAL_SYNC_STALL_MS;
 use crate::base::metrics::Fields;
-use crate::catalog::{Catalog, CatalogChange};
+use crate::catalog::{Catalog, CatalogChange, Feature};
 use crate::client::DirectCommands;
 use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
@@ -112,9 +112,15 @@ impl EventualState {
     /// Applies the current value of the replicated setting `eventual-databases`.
     pub fn on_catalog_change(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
         let databases = catalog.eventually_consistent_db_mask();
-        if databases == self.database_mask {
-            return;
+        if databases != self.database_mask {
+            self.set_databases(databases, shard);
         }
+        if let Some(replica) = &mut self.replica {
+            replica.may_send_runs = catalog.supports(Feature::CounterRuns);
+        }
+    }
+
+    fn set_databases(&mut self, databases: u16, shard: Option<&Shard>) {
         if !self.is_enabled() {
             // Assume that the initial sync is pending until the Raft core reports its status.
             self.status.is_initial_sync_pending = true;

@@ -14,7 +14,7 @@ use crate::net::resp::Args;
 
 use super::Stamp;
 use super::model::{CrdtState, KeyStamps, Knowledge, reconcile};
-use super::replica::{Replica, new_contribution_id};
+use super::replica::Replica;
 
 impl Replica {
     /// Removes expired keys, decrementing `budget` for each key checked. If `budget` reaches 0, more expired keys may
@@ -228,18 +228,19 @@ impl Replica {
         bytes.saturating_sub(self.keyspace.db(db).memory_bytes()) as u64
     }
 
-    /// Removes a key's value and per-node counter increments that started at or before its database's floor.
+    /// Removes a key's value and its increments at or before its database's floor.
     fn sweep_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (metadata, hash) = (&mut self.metadata_by_db[db], self.hasher.hash(key));
         let database = self.keyspace.db_mut(db);
         let Some(entry) = database.table().get(hash, key) else {
             return;
         };
-        let (floor, mut own) = (metadata.floor, metadata.own_increments(hash));
+        let floor = metadata.floor;
         if metadata.stamps_of(hash, entry).write_stamp > floor {
             return;
         }
-        if metadata.newest_start_stamp(hash, entry) <= floor && !own.has_any_after(floor) {
+        let contributions = metadata.counter(hash).map(|one| &one.contributions);
+        if (contributions.into_iter().flatten()).all(|one| one.end_stamp() <= floor) {
             WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
             metadata.key_meta.remove(&hash);
             return;
@@ -251,12 +252,11 @@ impl Replica {
             floor,
             ..Knowledge::default()
         };
-        let new_id = || new_contribution_id(&mut self.rng);
-        let state = reconcile(&before, &mut own, &CrdtState::default(), knowledge, new_id);
+        let state = reconcile(&before, &CrdtState::default(), knowledge);
         if self.has_peers {
             metadata.dirty_keys.insert(hash);
         }
-        self.store_state((db as u8, slot_of(key)), (hash, key), (state, own), now_ms);
+        self.store_state((db as u8, slot_of(key)), (hash, key), state, now_ms);
     }
 
     /// Sweeps a command's keys ahead of the background sweep, so that the command sees no flushed data.

@@ -88,8 +88,6 @@ struct History {
     cut_off: Option<usize>,
     progress: [PeerProgress; NODES],
     has_evicted: bool,
-    /// Restarted nodes have forgotten when they made their increments up to here.
-    forgotten_until: Option<Stamp>,
     /// The steps so far, for a failure's message.
     trace: Vec<String>,
 }
@@ -113,7 +111,6 @@ impl History {
             cut_off: None,
             progress: Default::default(),
             has_evicted: false,
-            forgotten_until: None,
             trace: Vec::new(),
         };
         (0..NODES).for_each(|node| history.configure(node));
@@ -308,7 +305,7 @@ impl History {
         self.configure(node);
     }
 
-    /// An orderly stop, and a start with empty memory.
+    /// The node dies once it has sent its writes to those that it reaches, and starts with empty memory.
     fn restart(&mut self, node: usize) {
         // A restarted node cannot tell whether the one that is cut off has missed a dropped tombstone.
         let is_lossy = self.extra == Extra::ShortMemory && self.cut_off.is_some();
@@ -316,16 +313,6 @@ impl History {
             return;
         }
         self.log(node, "restarts");
-        self.compare(node);
-        let (now_ms, state) = (self.cluster.now_ms, &mut self.cluster.nodes[node]);
-        let received_until = match self.cut_off {
-            Some(other) => state.compared_until(other),
-            None => Stamp::from_unix_ms(now_ms + 1),
-        };
-        for replica in &mut state.replicas {
-            replica.split_counters(received_until, now_ms);
-        }
-        self.forgotten_until = self.forgotten_until.max(Some(received_until));
         self.compare(node);
         self.cluster.nodes[node] = Node::new(1 + self.rng.below(3usize));
         self.progress[node] = PeerProgress::default();
@@ -367,15 +354,11 @@ impl History {
         }
         self.settle();
         let floor = self.cluster.nodes[0].replicas[0].metadata_by_db[0].floor;
-        // An eviction may also take the increments above its floor that are no longer recent.
-        let watermark = self.cluster.purge_watermark(0);
-        let may_have_evicted_more = self.has_evicted
-            && (self.forgotten_until).is_some_and(|until| floor < until.max(watermark));
         for key in std::mem::take(&mut self.keys) {
             let is_exact = match key.kind {
                 Kind::Session if self.has_evicted => !key.has_renewal_across(floor),
                 Kind::Session => self.extra != Extra::ShortMemory,
-                Kind::Counter => !may_have_evicted_more,
+                Kind::Counter => true,
                 Kind::Owned(_) => self.extra != Extra::FlushAndEviction,
                 Kind::Shared => false,
             };

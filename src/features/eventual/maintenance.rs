@@ -151,9 +151,6 @@ impl<H: Host> EventualRunner<'_, H> {
                         .then_some(1),
                 );
             }
-            SyncRequest::SplitCounters(received_until) => {
-                replica.split_counters(*received_until, now_ms)
-            }
             SyncRequest::MergeRecords(records, sender_current_until) => {
                 match replica.merge_records(records, *sender_current_until, now_ms, events) {
                     Ok(changes) => self.host.notify_changes(&changes),

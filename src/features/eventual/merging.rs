@@ -13,9 +13,9 @@ use crate::data::value::{DeserializeError, Text, Value};
 
 use super::Stamp;
 use super::metadata::{Counter, DatabaseMetadata, KeyMeta};
-use super::model::{CrdtState, KeyStamps, Knowledge, OwnIncrements, reconcile};
+use super::model::{CrdtState, KeyStamps, Knowledge, reconcile};
 use super::record::{self, Record, RecordKey};
-use super::replica::{Replica, new_contribution_id, parse_counter_base};
+use super::replica::{Replica, parse_counter_base};
 use super::tombstones::{ExpiredData, Tombstone};
 
 /// The number of leading value bytes that a key's fingerprint hashes, in addition to the value's length and the key's
@@ -35,8 +35,6 @@ pub enum SyncRequest {
     MergeRecords(Bytes, Stamp),
     /// Pushes changed keys at once. The response is empty unless more remain.
     PushChanges,
-    /// See [`Replica::split_counters`].
-    SplitCounters(Stamp),
 }
 
 /// The encoded size of a [`KeySummary`].
@@ -144,9 +142,7 @@ impl Replica {
             {
                 return;
             }
-            let counter = metadata
-                .key_meta(hash)
-                .and_then(|meta| meta.counter.as_deref());
+            let counter = metadata.counter(hash);
             let text = entry.string().map(|text| text.as_bytes());
             let state_hash = match is_expired {
                 // An expired key must have the same fingerprint as its tombstone on another node.
@@ -202,7 +198,7 @@ impl Replica {
         let metadata = &self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         if let Some(entry) = table.find(hash, |_| true) {
-            return encode_entry(metadata, db, hash, entry, out);
+            return encode_entry(metadata, (db, hash), entry, self.may_send_runs, out);
         }
         if let Some(tombstone) = metadata.tombstone(hash) {
             let (subject, data) = match tombstone.data.as_deref() {
@@ -212,7 +208,8 @@ impl Replica {
                 ),
                 None => (RecordKey::ScanPosition(hash.sort_key()), (None, &[][..])),
             };
-            record::encode(out, (tombstone.slot, db), subject, tombstone.stamps, data);
+            let place = (tombstone.slot, db);
+            record::encode(out, place, subject, tombstone.stamps, data, self.may_send_runs);
         }
     }
 
@@ -239,22 +236,6 @@ impl Replica {
         !self.unsent_keys.is_empty() || all.any(|metadata| !metadata.dirty_keys.is_empty())
     }
 
-    /// Prepares the counters for a stop, which ends this node's history of its increments. It has all writes up to
-    /// `received_until`, so only later increments need contributions of their own. O(counters).
-    pub fn split_counters(&mut self, received_until: Stamp, now_ms: u64) {
-        while self.sweep(now_ms, EventSet::NONE).1 {}
-        for metadata in &mut self.metadata_by_db {
-            for (hash, meta) in &mut metadata.key_meta {
-                let new_id = || new_contribution_id(&mut self.rng);
-                if let Some(counter) = meta.counter.as_deref_mut()
-                    && (counter.own).split_after(received_until, &mut counter.contributions, new_id)
-                {
-                    metadata.dirty_keys.insert(*hash);
-                }
-            }
-        }
-    }
-
     /// Appends a record for each database that has a floor, the timestamp up to which it was flushed or evicted.
     pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
@@ -263,7 +244,7 @@ impl Replica {
                     write_stamp: metadata.floor,
                     ..KeyStamps::default()
                 };
-                record::encode(out, (0, db), RecordKey::Floor, stamps, (None, &[]));
+                record::encode(out, (0, db), RecordKey::Floor, stamps, (None, &[]), false);
             }
         }
     }
@@ -315,9 +296,7 @@ impl Replica {
         let (entry, tombstone) = (table.find(hash, |_| true), metadata.tombstone(hash));
         if entry.is_none() && tombstone.is_none() {
             let is_below = remote.stamps.write_stamp <= metadata.floor
-                && remote
-                    .start_stamps()
-                    .all(|started| started <= metadata.floor);
+                && !remote.has_increment_since(metadata.floor.next());
             let is_purged = !remote.is_live(now_ms)
                 && remote.stamps.deletion_stamp(now_ms)
                     <= self.purge_watermark.max(self.collector.dropped_until);
@@ -338,19 +317,18 @@ impl Replica {
             Some(entry) => metadata.state_of(hash, entry),
             None => tombstone.map(Tombstone::state).unwrap_or_default(),
         };
+        let watermark = (self.purge_watermark).max(self.collector.watermark_of(db, hash));
         let knowledge = Knowledge {
             now_ms,
             floor: metadata.floor,
             // Nothing is forgotten of a key that has its tombstone.
             purge_watermark: match has_tombstone {
                 true => Stamp::default(),
-                false => self.purge_watermark,
+                false => watermark,
             },
-            is_sender_stale: sender_current_until < self.purge_watermark,
+            is_sender_stale: sender_current_until < watermark,
         };
-        let mut own = metadata.own_increments(hash);
-        let new_id = || new_contribution_id(&mut self.rng);
-        let merged = reconcile(&before, &mut own, &remote, knowledge, new_id);
+        let merged = reconcile(&before, &remote, knowledge);
         let has_news = merged.differs_from(&remote, now_ms);
         if has_news && self.has_peers {
             metadata.dirty_keys.insert(hash);
@@ -359,7 +337,7 @@ impl Replica {
         // that has live data was created while the clock was ahead.
         if merged != before || has_tombstone && (has_news || merged.is_live(now_ms)) {
             self.remember_exposure(db.into(), hash, before.stamps.newest_stamp);
-            self.store_state((db, record.slot), (hash, &key), (merged, own), now_ms);
+            self.store_state((db, record.slot), (hash, &key), merged, now_ms);
         }
     }
 
@@ -368,7 +346,7 @@ impl Replica {
         &mut self,
         (db, slot): (u8, u16),
         (hash, key): (Hash64, &[u8]),
-        (state, own): (CrdtState, OwnIncrements),
+        state: CrdtState,
         now_ms: u64,
     ) {
         let stamps = state.stamps;
@@ -392,7 +370,7 @@ impl Replica {
         let value = Value::String(Text::from_bytes_detect_int(&text));
         handle.set(key, value, stamps.expires_at_ms);
         metadata.tombstones.remove(hash.sort_key());
-        metadata.key_meta.remove(&hash);
+        let replaced = metadata.key_meta.remove(&hash).and_then(|meta| meta.counter);
         let is_counter = !state.contributions.is_empty();
         let base_value = state.value.as_deref().map(parse_counter_base);
         let counter = match base_value {
@@ -401,7 +379,7 @@ impl Replica {
             base_value => is_counter.then(|| {
                 Box::new(Counter {
                     base_value: base_value.flatten(),
-                    own,
+                    own_id: replaced.map_or(0, |counter| counter.own_id),
                     contributions: state.contributions,
                 })
             }),
@@ -422,38 +400,25 @@ impl Replica {
 /// Appends the record of an existing key.
 fn encode_entry(
     metadata: &DatabaseMetadata,
-    db: u8,
-    hash: Hash64,
+    (db, hash): (u8, Hash64),
     entry: EntryRef<'_>,
+    may_have_runs: bool,
     out: &mut Vec<u8>,
 ) {
     let key = entry.key();
     let (slot_and_db, stamps) = ((slot_of(key), db), metadata.stamps_of(hash, entry));
-    let counter = metadata
-        .key_meta(hash)
-        .and_then(|meta| meta.counter.as_deref());
+    let counter = metadata.counter(hash);
     let text = entry
         .string()
         .map(|text| text.as_bytes())
         .unwrap_or_default();
-    match counter {
-        Some(counter) => {
-            let base_value = counter.base_value.map(|base_value| base_value.to_string());
-            let value = base_value.as_ref().map(|base_value| base_value.as_bytes());
-            record::encode(
-                out,
-                slot_and_db,
-                RecordKey::Key(key),
-                stamps,
-                (value, &counter.contributions),
-            );
-        }
-        None => record::encode(
-            out,
-            slot_and_db,
-            RecordKey::Key(key),
-            stamps,
-            (Some(&text), &[]),
+    let base_value = counter.and_then(|counter| Some(counter.base_value?.to_string()));
+    let data = match counter {
+        Some(counter) => (
+            base_value.as_ref().map(String::as_bytes),
+            &counter.contributions[..],
         ),
-    }
+        None => (Some(&text[..]), &[][..]),
+    };
+    record::encode(out, slot_and_db, RecordKey::Key(key), stamps, data, may_have_runs);
 }

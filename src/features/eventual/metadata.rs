@@ -7,7 +7,7 @@ use foldhash::fast::FixedState;
 use crate::data::keyspace::{EntryRef, Hash64};
 
 use super::Stamp;
-use super::model::{CounterContribution, CrdtState, KeyStamps, OwnIncrements};
+use super::model::{CounterContribution, CrdtState, KeyStamps};
 use super::tombstones::{Tombstone, Tombstones};
 
 /// Extra metadata for a key that was incremented, or whose expiry changed, after its last `SET`. The key's newest
@@ -25,7 +25,8 @@ pub struct KeyMeta {
 pub struct Counter {
     /// The value of the last `SET`; `None` if an increment created the key.
     pub base_value: Option<i64>,
-    pub own: OwnIncrements,
+    /// The id of the contribution that this node adds to, or 0 if it has none.
+    pub own_id: u64,
     /// The contributions of all nodes, sorted by id.
     pub contributions: Vec<CounterContribution>,
 }
@@ -38,8 +39,8 @@ pub struct DatabaseMetadata {
     /// The keys that were exposed when they changed during an outage (`collection.rs`), each with the
     /// [`Tombstone::data_stamp`] that its first such change has replaced.
     pub exposed_keys: HashMap<Hash64, Stamp, FixedState>,
-    /// The timestamp up to which the database was flushed or evicted. A value that was written, or a counter
-    /// contribution that was started, at or before the floor counts as deleted.
+    /// The timestamp up to which the database was flushed or evicted. A value that was written, or an
+    /// increment that was made, at or before the floor counts as deleted.
     pub floor: Stamp,
     /// The newest timestamp of any local or merged write to this database.
     pub newest_stamp: Stamp,
@@ -64,10 +65,9 @@ impl DatabaseMetadata {
         self.tombstones.get(hash.sort_key())
     }
 
-    /// This node's part of a counter.
-    pub fn own_increments(&self, hash: Hash64) -> OwnIncrements {
-        let counter = self.key_meta(hash).and_then(|meta| meta.counter.as_deref());
-        counter.map(|one| one.own.clone()).unwrap_or_default()
+    #[inline]
+    pub fn counter(&self, hash: Hash64) -> Option<&Counter> {
+        self.key_meta(hash)?.counter.as_deref()
     }
 
     /// The timestamps and expiry of an existing key.
@@ -84,7 +84,7 @@ impl DatabaseMetadata {
     }
 
     /// The latest time at which any of a key's current data originated: the maximum of its write timestamp and the
-    /// start timestamps of its counter contributions. Raising the floor to this timestamp deletes the whole key.
+    /// start timestamps of its counter contributions. A floor at this timestamp leaves only later increments.
     pub fn newest_start_stamp(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
         let meta = self.key_meta(hash);
         let counter = meta.and_then(|one| one.counter.as_deref());
@@ -97,7 +97,7 @@ impl DatabaseMetadata {
 
     /// The full CRDT state of an existing key.
     pub fn state_of(&self, hash: Hash64, entry: EntryRef<'_>) -> CrdtState {
-        let counter = self.key_meta(hash).and_then(|meta| meta.counter.as_deref());
+        let counter = self.counter(hash);
         let text = || entry.string().map(|text| text.as_bytes().into_owned());
         CrdtState {
             stamps: self.stamps_of(hash, entry),

@@ -27,6 +27,7 @@
 
 mod collection;
 mod databases;
+mod deleted_keys;
 mod gc;
 mod host;
 mod maintenance;

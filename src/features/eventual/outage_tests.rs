@@ -59,7 +59,8 @@ impl Outage {
         self.cluster.purge_watermark(0)
     }
 
-    fn heal_and_expect(mut self, expected: &[(&str, Option<&str>)]) {
+    /// Returns node 0.
+    fn heal_and_expect(mut self, expected: &[(&str, Option<&str>)]) -> Node {
         self.cluster.nodes[0].replicas[0].set_peer_progress(PeerProgress::default());
         // What was pushed during the outage is lost.
         (0..2).for_each(|node| drop(self.cluster.take_changes(node)));
@@ -70,6 +71,7 @@ impl Outage {
                 assert_eq!(found.as_deref(), *value, "{key} on {node}");
             }
         }
+        self.cluster.nodes.swap_remove(0)
     }
 }
 
@@ -107,6 +109,33 @@ fn a_flood_of_deletes_neither_loses_a_write_nor_revives_a_key() {
             ]);
         }
     }
+}
+
+/// The other node has them all, but node 0 cannot know that.
+#[test]
+fn keys_from_the_start_of_an_outage_stay_deleted_without_their_tombstones() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set late{n} v")));
+    let mut lines = Vec::from_iter(sets.iter().map(String::as_str));
+    lines.push("incrby hits 100");
+    let mut outage = Outage::after(&[], &lines);
+    outage.cluster.run(1, "set unsent v");
+    outage.cluster.run(0, "del hits");
+    assert_eq!(outage.churn(&["del late#"], 1000), 0);
+    for line in ["expire late0 3600", "set late1 again", "incr hits"] {
+        outage.cluster.run(1, line);
+    }
+    let gone = Vec::from_iter((2..1000).map(|n| format!("late{n}")));
+    let mut expected = Vec::from_iter(gone.iter().map(|key| (key.as_str(), None)));
+    expected.extend([("late0", None), ("late1", Some("again"))]);
+    expected.extend([("unsent", Some("v")), ("hits", Some("1"))]);
+    let mut node = outage.heal_and_expect(&expected);
+    assert!(node.replicas[0].collector.filter_bytes() > 0);
+    let progress = PeerProgress {
+        compared_until: node.compared_until(1),
+        ..PeerProgress::default()
+    };
+    node.replicas[0].set_peer_progress(progress);
+    assert_eq!(node.replicas[0].collector.filter_bytes(), 0);
 }
 
 #[test]

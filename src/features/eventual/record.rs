@@ -5,13 +5,14 @@
 //! | 4 | length of the remainder of the record |
 //! | 2 | hash slot of the key |
 //! | 1 | database number |
-//! | 1 | flags: `HAS_KEY` (1), `HAS_VALUE` (2), `IS_FLOOR` (4) |
+//! | 1 | flags: `HAS_KEY` (1), `HAS_VALUE` (2), `IS_FLOOR` (4), `HAS_RUNS` (8) |
 //! | 8 each | timestamps of the last write, the last expiry change and the last change of any kind |
 //! | 8 | expiry time in Unix ms |
 //! | 4 + n | if `HAS_KEY` is set: the key's length n, and the key |
 //! | 8 | if neither `HAS_KEY` nor `IS_FLOOR` is set: the key's scan position |
 //! | 2 | number of counter contributions (a contribution holds one node's increments) |
 //! | 32 each | a counter contribution: id, start timestamp, number of increments, sum of the increments |
+//! | 1 + 16 n | if `HAS_RUNS` is set, after each contribution: the number n of its later runs, and the end and sum of each |
 //! | remainder | if `HAS_VALUE` is set: the value |
 //!
 //! All numbers are little-endian. A tombstone does not store its key, so its record has the key's scan position
@@ -23,11 +24,12 @@ use crate::base::slot::SLOTS;
 use crate::data::value::{ByteReader, DeserializeError};
 
 use super::Stamp;
-use super::model::{CounterContribution, CrdtState, KeyStamps};
+use super::model::{CounterContribution, CrdtState, KeyStamps, RUNS_MAX, Run};
 
 const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;
 const IS_FLOOR: u8 = 4;
+const HAS_RUNS: u8 = 8;
 
 /// Identifies the subject of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,13 +50,14 @@ pub struct Record<'r> {
     pub state: CrdtState,
 }
 
-/// Appends a record.
+/// Appends a record. `may_have_runs` says that every member reads `HAS_RUNS`.
 pub fn encode(
     out: &mut Vec<u8>,
     (slot, db): (u16, u8),
     subject: RecordKey<'_>,
     stamps: KeyStamps,
     (value, contributions): (Option<&[u8]>, &[CounterContribution]),
+    may_have_runs: bool,
 ) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -64,7 +67,10 @@ pub fn encode(
         RecordKey::ScanPosition(_) => 0,
         RecordKey::Floor => IS_FLOOR,
     };
-    out.extend_from_slice(&[db, kind | if value.is_some() { HAS_VALUE } else { 0 }]);
+    let has_runs = may_have_runs && contributions.iter().any(|one| !one.later_runs.is_empty());
+    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+    let flags = kind | flag(value.is_some(), HAS_VALUE) | flag(has_runs, HAS_RUNS);
+    out.extend_from_slice(&[db, flags]);
     for number in [
         stamps.write_stamp.0,
         stamps.expiry_stamp.0,
@@ -87,6 +93,13 @@ pub fn encode(
         out.extend_from_slice(&contribution.start_stamp.0.to_le_bytes());
         out.extend_from_slice(&contribution.increment_count.to_le_bytes());
         out.extend_from_slice(&contribution.increment_sum.to_le_bytes());
+        if has_runs {
+            out.push(contribution.later_runs.len() as u8);
+            for run in &contribution.later_runs {
+                out.extend_from_slice(&run.end.0.to_le_bytes());
+                out.extend_from_slice(&run.sum.to_le_bytes());
+            }
+        }
     }
     out.extend_from_slice(value.unwrap_or_default());
     let length = (out.len() - start - 4) as u32;
@@ -132,7 +145,7 @@ fn decode_record_body<'r>(
         newest_stamp,
         expires_at_ms: record.u64()?,
     };
-    let subject = match flags & !HAS_VALUE {
+    let subject = match flags & !(HAS_VALUE | HAS_RUNS) {
         HAS_KEY => RecordKey::Key(record.field()?),
         0 => RecordKey::ScanPosition(record.u64()?),
         IS_FLOOR => RecordKey::Floor,
@@ -140,17 +153,8 @@ fn decode_record_body<'r>(
     };
     let mut contributions: Vec<CounterContribution> = Vec::new();
     for _ in 0..record.u16()? {
-        let contribution = CounterContribution {
-            id: record.u64()?,
-            start_stamp: Stamp(record.u64()?),
-            increment_count: record.u64()?,
-            increment_sum: record.u64()? as i64,
-        };
-        if contribution.start_stamp >= Stamp::INFINITY
-            || contributions
-                .last()
-                .is_some_and(|last| last.id >= contribution.id)
-        {
+        let contribution = decode_contribution(record, flags & HAS_RUNS != 0)?;
+        if (contributions.last()).is_some_and(|last| last.id >= contribution.id) {
             return Err(DeserializeError("counter contributions out of order"));
         }
         contributions.push(contribution);
@@ -173,6 +177,29 @@ fn decode_record_body<'r>(
     })
 }
 
+fn decode_contribution(
+    record: &mut ByteReader<'_>,
+    has_runs: bool,
+) -> Result<CounterContribution, DeserializeError> {
+    let mut contribution = CounterContribution {
+        id: record.u64()?,
+        start_stamp: Stamp(record.u64()?),
+        increment_count: record.u64()?,
+        increment_sum: record.u64()? as i64,
+        later_runs: Vec::new(),
+    };
+    for _ in 0..if has_runs { record.byte()? } else { 0 } {
+        let (end, sum) = (Stamp(record.u64()?), record.u64()? as i64);
+        if end <= contribution.end_stamp() {
+            return Err(DeserializeError("increments out of order"));
+        }
+        contribution.later_runs.push(Run { end, sum });
+    }
+    let is_valid =
+        contribution.end_stamp() < Stamp::INFINITY && contribution.later_runs.len() < RUNS_MAX;
+    (is_valid.then_some(contribution)).ok_or(DeserializeError("invalid counter contribution"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -185,12 +212,8 @@ mod tests {
             newest_stamp: Stamp(3),
             expires_at_ms: 4,
         };
-        let contribution = |id| CounterContribution {
-            id,
-            start_stamp: Stamp(3),
-            increment_count: 2,
-            increment_sum: -3,
-        };
+        let increments = [(Stamp(3), -4), (Stamp(5), 1)];
+        let contribution = |id| CounterContribution::of(id, &increments, Stamp::default());
         let mut bytes = Vec::new();
         let contributions = [contribution(1), contribution(9)];
         let subjects = [
@@ -205,6 +228,7 @@ mod tests {
                 subject,
                 stamps,
                 (value, &contributions),
+                true,
             );
         }
         let records = decode_records(&bytes, |_, _| true).unwrap();

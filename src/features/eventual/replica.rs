@@ -23,7 +23,7 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 use super::Stamp;
 use super::collection::Collector;
 use super::metadata::{Counter, DatabaseMetadata, KeyMeta};
-use super::model::{CounterContribution, CrdtState, KeyStamps};
+use super::model::{CounterContribution, CrdtState, KeyStamps, Run};
 use super::tombstones::{ExpiredData, Tombstones};
 
 /// The key events that require an update of the CRDT metadata.
@@ -53,6 +53,8 @@ pub struct Replica {
     pub(super) cluster_purge_watermark: Stamp,
     /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
+    /// Whether every member reads the runs of a counter contribution.
+    pub(super) may_send_runs: bool,
     pub(super) collector: Collector,
     /// A floor has risen since the floors were last pushed.
     pub(super) has_new_floor: bool,
@@ -296,6 +298,7 @@ impl Replica {
             purge_watermark: Stamp::default(),
             cluster_purge_watermark: Stamp::default(),
             has_peers: false,
+            may_send_runs: false,
             collector: Collector::default(),
             has_new_floor: false,
             unsent_keys: Vec::new(),
@@ -313,7 +316,10 @@ impl Replica {
 
     /// The key count, tombstone count and memory use. O(databases).
     pub fn stats(&self) -> ReplicaStats {
-        let mut stats = ReplicaStats::default();
+        let mut stats = ReplicaStats {
+            bytes: self.collector.filter_bytes(),
+            ..ReplicaStats::default()
+        };
         for (database, metadata) in self.keyspace.databases().zip(&self.metadata_by_db) {
             stats.add(ReplicaStats {
                 keys: database.len(),
@@ -351,6 +357,7 @@ impl Replica {
                 metadata.dirty_keys.clear();
                 metadata.tombstones = Tombstones::default();
             }
+            self.collector.deleted_keys = None;
         }
         if has_peers && !self.has_peers {
             // A node without peers keeps no tombstones, so all its earlier deletes count as purged.
@@ -614,13 +621,8 @@ impl Replica {
                     ..Counter::default()
                 })
             });
-            counter.add_local_increments(&update, stamp, &mut self.rng);
-            if self.has_peers {
-                let outage_start = self.collector.progress.outage_start;
-                counter
-                    .own
-                    .record(stamp, update.increment_sum, outage_start);
-            }
+            let outage_start = self.has_peers.then_some(self.collector.progress.outage_start);
+            counter.add_local_increments(&update, stamp, outage_start, &mut self.rng);
         }
         metadata.key_meta.insert(update.hash, meta);
     }
@@ -640,38 +642,37 @@ impl Replica {
 }
 
 impl Counter {
-    /// Adds a local command's increments to this replica's contribution.
-    fn add_local_increments(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
-        if self.own.id == 0 {
-            self.own.id = new_contribution_id(rng);
-        }
-        let local_contribution_id = self.own.id;
-        match self
-            .contributions
-            .binary_search_by_key(&local_contribution_id, |contribution| contribution.id)
-        {
-            Ok(index) => {
-                let contribution = &mut self.contributions[index];
-                contribution.increment_count += update.increment_count;
-                contribution.increment_sum = contribution
-                    .increment_sum
-                    .wrapping_add(update.increment_sum);
+    /// Adds a local command's increments to this replica's contribution. `outage_start` is `None` if there are no peers,
+    /// so that no write can fall between them.
+    fn add_local_increments(
+        &mut self,
+        update: &KeyUpdate,
+        stamp: Stamp,
+        outage_start: Option<Stamp>,
+        rng: &mut Rng,
+    ) {
+        let (all, sum) = (&mut self.contributions, update.increment_sum);
+        if let Ok(index) = all.binary_search_by_key(&self.own_id, |one| one.id) {
+            let own = &mut all[index];
+            own.increment_count += update.increment_count;
+            own.increment_sum = own.increment_sum.wrapping_add(sum);
+            if let Some(outage_start) = outage_start {
+                own.record(Run { end: stamp, sum }, outage_start);
             }
-            Err(index) => {
-                let contribution = CounterContribution {
-                    id: local_contribution_id,
-                    start_stamp: stamp,
-                    increment_count: update.increment_count,
-                    increment_sum: update.increment_sum,
-                };
-                self.contributions.insert(index, contribution);
-            }
+            return;
         }
+        self.own_id = rng.next_u64().max(1);
+        let contribution = CounterContribution {
+            id: self.own_id,
+            start_stamp: stamp,
+            increment_count: update.increment_count,
+            increment_sum: sum,
+            later_runs: Vec::new(),
+        };
+        // Most counters of a rate limiter get few increments.
+        all.reserve_exact(1);
+        all.insert(all.partition_point(|one| one.id < self.own_id), contribution);
     }
-}
-
-pub(super) fn new_contribution_id(rng: &mut Rng) -> u64 {
-    rng.next_u64().max(1)
 }
 
 /// Parses a counter's base value.

@@ -36,6 +36,7 @@ impl Node {
         let replica = |shard| {
             let mut replica = Replica::new((shard, shards), 7);
             replica.set_databases(1);
+            replica.may_send_runs = true;
             replica.set_sync_status(true, Stamp::default(), Stamp::default());
             replica
         };
@@ -623,30 +624,40 @@ fn a_replaced_key_keeps_its_tombstone_during_an_outage() {
     }
 }
 
-/// Node 0 stops before it learns of the `SET`. If it has all writes, its counters stay as they are.
-#[test]
-fn increments_after_a_concurrent_write_outlast_their_node() {
+/// Node 1 has all increments of node 0, and neither has the write of node 2 that lies between them.
+fn increments_around(write: &str, may_send_runs: bool) -> TestCluster {
     let mut cluster = TestCluster::new(&[1, 1, 1]);
-    for (node, line) in [
-        (0, "incr n"),
-        (0, "incrby n 2"),
-        (2, "set n 100"),
-        (0, "incrby n 4"),
-        (0, "incrby n 8"),
-    ] {
+    for node in &mut cluster.nodes {
+        node.replicas[0].may_send_runs = may_send_runs;
+    }
+    let lines = ["incr n", "incrby n 2", write, "incrby n 4", "incrby n 8"];
+    for (node, line) in [0, 0, 2, 0, 0].into_iter().zip(lines) {
         cluster.now_ms += 10;
         cluster.run(node, line);
     }
     cluster.run_anti_entropy(0, 1);
-    for (received_ms, is_split) in [(cluster.now_ms + 1, false), (NOW_MS + 25, true)] {
-        let received_until = Stamp::from_unix_ms(received_ms);
-        cluster.nodes[0].replicas[0].split_counters(received_until, cluster.now_ms);
-        assert_eq!(cluster.run_anti_entropy(0, 1), is_split);
-        assert_eq!(cluster.get(1, "n"), Some("15".into()));
+    assert_eq!(cluster.get(1, "n"), Some("15".into()));
+    cluster
+}
+
+#[test]
+fn increments_after_a_concurrent_write_outlast_their_node() {
+    for (write, sum) in [("set n 100", "112"), ("del n", "12")] {
+        let mut cluster = increments_around(write, true);
+        cluster.nodes[0] = Node::new(1);
+        cluster.sync_until_converged();
+        assert!((0..3).all(|node| cluster.get(node, "n") == Some(sum.into())));
     }
-    cluster.nodes[0] = Node::new(1);
+}
+
+/// As during a rolling upgrade.
+#[test]
+fn without_runs_in_the_records_the_incrementing_node_divides_its_increments() {
+    let mut cluster = increments_around("set n 100", false);
     cluster.sync_until_converged();
     assert!((0..3).all(|node| cluster.get(node, "n") == Some("112".into())));
+    (0..3).for_each(|_| cluster.push_changes(|| false));
+    assert!((0..3).all(|node| cluster.take_changes(node).is_empty()));
 }
 
 #[test]

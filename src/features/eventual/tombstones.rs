@@ -39,10 +39,12 @@ impl ExpiredData {
     }
 
     fn bytes(&self) -> usize {
+        let runs = (self.contributions.iter()).map(|one| size_of_val(&one.later_runs[..]));
         size_of::<ExpiredData>()
             + self.key.len()
             + self.value.as_ref().map_or(0, Vec::len)
             + size_of_val(&self.contributions[..])
+            + runs.sum::<usize>()
     }
 }
 

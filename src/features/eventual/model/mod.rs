@@ -9,7 +9,7 @@ mod reconcile;
 mod stamp;
 mod state;
 
-pub use increments::OwnIncrements;
+pub use increments::{CounterContribution, RUNS_MAX, Run};
 pub use reconcile::{Knowledge, reconcile};
 pub use stamp::Stamp;
-pub use state::{CounterContribution, CrdtState, KeyStamps};
+pub use state::{CrdtState, KeyStamps};

@@ -1,15 +1,12 @@
 //! How a node merges another node's state of a key into its own.
 //!
-//! The join ([`CrdtState::merge`]) alone would go wrong in four ways. Each is corrected by a delete or an increment
+//! The join ([`CrdtState::merge`]) alone would go wrong in three ways. Each is corrected by a delete or an expiry
 //! that the node adds, and that spreads like a client's:
 //! - Data whose tombstone was purged would come back.
 //! - A counter that was created after its key had expired would get the old counts, or the old expiry.
-//! - A write would discard the increments that another node made later.
 //! - Increments that outlast a delete would lose their expiry.
 
-use crate::net::resp::parse_int;
-
-use super::{CounterContribution, CrdtState, OwnIncrements, Stamp};
+use super::{CrdtState, Stamp};
 
 /// What a node knows besides the two states.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,15 +20,8 @@ pub struct Knowledge {
     pub is_sender_stale: bool,
 }
 
-/// Returns the state that replaces `local`. `own` is this node's part of that state, and is updated. `new_id` chooses
-/// the id of a counter contribution.
-pub fn reconcile(
-    local: &CrdtState,
-    own: &mut OwnIncrements,
-    remote: &CrdtState,
-    knowledge: Knowledge,
-    new_id: impl FnOnce() -> u64,
-) -> CrdtState {
+/// Returns the state that replaces `local`.
+pub fn reconcile(local: &CrdtState, remote: &CrdtState, knowledge: Knowledge) -> CrdtState {
     let now_ms = knowledge.now_ms;
     let mut merged = local.clone();
     merged.merge(remote);
@@ -47,23 +37,18 @@ pub fn reconcile(
     // A node that did not know of the expiry has counted on, which starts the counter anew, for as long again.
     let end = merged.stamps.deletion_stamp(now_ms);
     let mut restart_expiry_ms = 0;
-    if merged.stamps.has_expired(now_ms)
-        && (own.has_any_after(end) || merged.start_stamps().any(|start| start > end))
-    {
+    if merged.stamps.has_expired(now_ms) && merged.has_increment_since(end.next()) {
         restart_expiry_ms = now_ms + end.ms_since(merged.stamps.expiry_stamp);
         merged.merge(&CrdtState::from_deletion_stamp(end.next()));
     }
-    let has_reissued = reissue_later_increments(&mut merged, own, new_id);
     let written = merged.stamps.write_stamp;
-    let survivors = [
-        (has_reissued || local.has_contribution_since(written)).then_some(local),
-        remote.has_contribution_since(written).then_some(remote),
-    ];
+    let survivors = [local, remote].into_iter();
+    let survivors = survivors.filter(|state| state.has_increment_since(written));
     let expiry = |state: &CrdtState| match state.stamps.expires_at_ms {
         0 => restart_expiry_ms,
         expires_at_ms => expires_at_ms,
     };
-    restore_expiry(&mut merged, survivors.into_iter().flatten().map(expiry));
+    restore_expiry(&mut merged, survivors.map(expiry));
     merged
 }
 
@@ -91,32 +76,6 @@ fn recreation(old: &CrdtState, new: &CrdtState, now_ms: u64) -> Option<Stamp> {
     is_recreated.then(|| end.next())
 }
 
-/// If the merge has discarded this node's contribution, adds its increments after the winning write as a new one.
-/// Returns whether there were any.
-fn reissue_later_increments(
-    merged: &mut CrdtState,
-    own: &mut OwnIncrements,
-    new_id: impl FnOnce() -> u64,
-) -> bool {
-    if own.id == 0 || merged.contributions.iter().any(|one| one.id == own.id) {
-        return false;
-    }
-    let is_counter = (merged.value.as_deref()).is_none_or(|value| parse_int(value).is_some());
-    let later = own.discard_before(merged.stamps.write_stamp);
-    let Some((start_stamp, increment_sum)) = later.filter(|_| is_counter) else {
-        *own = OwnIncrements::default();
-        return false;
-    };
-    own.id = new_id();
-    merged.add_contribution(CounterContribution {
-        id: own.id,
-        start_stamp,
-        increment_count: 1,
-        increment_sum,
-    });
-    true
-}
-
 /// Gives a counter the expiry that a delete has cleared, if all its surviving parts had one. Their clients did not see the
 /// counter start, so they will set none, and a rate limit would never end.
 fn restore_expiry(merged: &mut CrdtState, expiries: impl Iterator<Item = u64>) {
@@ -133,7 +92,9 @@ fn restore_expiry(merged: &mut CrdtState, expiries: impl Iterator<Item = u64>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::KeyStamps;
+    use crate::net::resp::parse_int;
+
+    use super::super::{CounterContribution, KeyStamps};
     use super::*;
 
     const START_MS: u64 = 1_800_000_000_000;
@@ -143,20 +104,13 @@ mod tests {
     }
 
     /// A counter that one node has incremented at the given times.
-    fn counter(id: u64, increments: &[(u64, i64)]) -> (CrdtState, OwnIncrements) {
-        let (mut state, mut own) = (CrdtState::default(), OwnIncrements::default());
-        own.id = id;
-        for (ms, delta) in increments {
-            own.record(at(*ms), *delta, Stamp::default());
-            state.stamps.newest_stamp = at(*ms);
-        }
-        state.add_contribution(CounterContribution {
-            id,
-            start_stamp: at(increments[0].0),
-            increment_count: increments.len() as u64,
-            increment_sum: increments.iter().map(|(_, delta)| delta).sum(),
-        });
-        (state, own)
+    fn counter(id: u64, increments: &[(u64, i64)]) -> CrdtState {
+        let increments = Vec::from_iter(increments.iter().map(|(ms, delta)| (at(*ms), *delta)));
+        let contribution = CounterContribution::of(id, &increments, Stamp::default());
+        let mut state = CrdtState::default();
+        state.stamps.newest_stamp = contribution.end_stamp();
+        state.contributions.push(contribution);
+        state
     }
 
     fn expiring(mut state: CrdtState, set_ms: u64, end_ms: u64) -> CrdtState {
@@ -171,7 +125,7 @@ mod tests {
 
     /// The value and the expiry that clients see at time 100.
     fn merged(
-        (local, mut own): (CrdtState, OwnIncrements),
+        local: CrdtState,
         remote: &CrdtState,
         knowledge: Knowledge,
     ) -> Option<(i64, u64)> {
@@ -180,7 +134,7 @@ mod tests {
             now_ms,
             ..knowledge
         };
-        let state = reconcile(&local, &mut own, remote, knowledge, || 99);
+        let state = reconcile(&local, remote, knowledge);
         let value = state.visible_value().filter(|_| state.is_live(now_ms))?;
         let end_ms = state.stamps.expires_at_ms.saturating_sub(START_MS);
         Some((parse_int(&value)?, end_ms))
@@ -202,14 +156,14 @@ mod tests {
                 purge_watermark: at(watermark),
                 ..Knowledge::default()
             };
-            let found = merged(local, &counter(2, &[(theirs, 1000)]).0, knowledge);
+            let found = merged(local, &counter(2, &[(theirs, 1000)]), knowledge);
             assert_eq!(found, sum.map(|sum| (sum, 0)), "{ours:?} {theirs}");
         }
     }
 
     #[test]
     fn only_a_stale_sender_loses_its_renewal_of_a_forgotten_key() {
-        let renewed = expiring(counter(2, &[(5, 7)]).0, 50, 900);
+        let renewed = expiring(counter(2, &[(5, 7)]), 50, 900);
         for (is_sender_stale, expected) in [(false, Some((7, 900))), (true, None)] {
             let knowledge = Knowledge {
                 purge_watermark: at(9),
@@ -222,12 +176,11 @@ mod tests {
 
     #[test]
     fn a_recreated_counter_has_neither_the_old_counts_nor_the_old_expiry() {
-        let old = expiring(counter(1, &[(5, 1000)]).0, 6, 50);
-        let new = counter(2, &[(60, 1)]).0;
+        let old = expiring(counter(1, &[(5, 1000)]), 6, 50);
+        let new = counter(2, &[(60, 1)]);
         for (new, end_ms) in [(new.clone(), 0), (expiring(new, 61, 900), 900)] {
             for (local, remote) in [(&old, &new), (&new, &old)] {
-                let local = (local.clone(), OwnIncrements::default());
-                let found = merged(local, remote, Knowledge::default());
+                let found = merged(local.clone(), remote, Knowledge::default());
                 assert_eq!(found, Some((1, end_ms)));
             }
         }
@@ -236,7 +189,7 @@ mod tests {
     #[test]
     fn a_counter_whose_node_missed_its_expiry_gets_one_as_long() {
         let local = counter(1, &[(5, 1), (60, 1)]);
-        let expired = expiring(counter(1, &[(5, 1)]).0, 6, 46);
+        let expired = expiring(counter(1, &[(5, 1)]), 6, 46);
         assert_eq!(
             merged(local, &expired, Knowledge::default()),
             Some((1, 140))
@@ -246,19 +199,21 @@ mod tests {
     #[test]
     fn increments_after_a_delete_a_flush_or_an_expiry_survive_with_their_expiry() {
         let delete = CrdtState::from_deletion_stamp(at(20));
-        let expired = expiring(counter(2, &[(7, 50)]).0, 8, 20);
+        let expired = expiring(counter(2, &[(7, 50)]), 8, 20);
         for (remote, floor) in [
             (delete, Stamp::default()),
             (CrdtState::default(), at(20)),
             (expired, Stamp::default()),
         ] {
-            let (state, own) = counter(1, &[(5, 1000), (30, 1), (40, 2)]);
+            let state = expiring(counter(1, &[(5, 1000), (30, 1), (40, 2)]), 6, 900);
             let knowledge = Knowledge {
                 floor,
                 ..Knowledge::default()
             };
-            let found = merged((expiring(state, 6, 900), own), &remote, knowledge);
-            assert_eq!(found, Some((3, 900)), "{remote:?}");
+            for (local, remote) in [(&state, &remote), (&remote, &state)] {
+                let found = merged(local.clone(), remote, knowledge);
+                assert_eq!(found, Some((3, 900)), "{remote:?}");
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The CRDT state of one key, and its merge function.
 //!
 //! The newest `SET` or `DEL` wins, by timestamp ([`Stamp`]). A counter has one *contribution* per incrementing node.
-//! The winning write discards the contributions that started before it, and later contributions are added to its value.
+//! The winning write discards the increments before it, and later ones are added to its value.
 //! The last expiry change wins. Each of these components is monotonic, so merging is commutative, associative and
 //! idempotent: nodes that receive the same updates, in any order and any number of times, reach the same state.
 
@@ -9,12 +9,12 @@ use std::cmp::Ordering;
 
 use crate::net::resp::parse_int;
 
-use super::Stamp;
+use super::{CounterContribution, Stamp};
 
 /// A key's timestamps and expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyStamps {
-    /// The timestamp of the last `SET` or `DEL`. Counter contributions that started earlier are discarded.
+    /// The timestamp of the last `SET` or `DEL`. Earlier increments are discarded.
     pub write_stamp: Stamp,
     /// The timestamp of the last expiry change; never before `write_stamp`.
     pub expiry_stamp: Stamp,
@@ -39,17 +39,6 @@ impl KeyStamps {
     }
 }
 
-/// One node's increments to a counter since the counter was last reset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CounterContribution {
-    /// Chosen at random by the incrementing node, and never reused.
-    pub id: u64,
-    /// The timestamp of the first of these increments.
-    pub start_stamp: Stamp,
-    pub increment_count: u64,
-    pub increment_sum: i64,
-}
-
 /// The CRDT state of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CrdtState {
@@ -61,7 +50,7 @@ pub struct CrdtState {
 }
 
 impl CrdtState {
-    /// A state that, when merged, deletes the value and all counter contributions that are older than `stamp`.
+    /// A state that, when merged, deletes the value and all increments that are older than `stamp`.
     pub fn from_deletion_stamp(stamp: Stamp) -> CrdtState {
         CrdtState {
             stamps: KeyStamps {
@@ -84,9 +73,9 @@ impl CrdtState {
         self.has_data() && !self.stamps.has_expired(now_ms)
     }
 
-    /// Whether a counter contribution started at `stamp` or later.
-    pub fn has_contribution_since(&self, stamp: Stamp) -> bool {
-        (self.contributions.iter()).any(|contribution| contribution.start_stamp >= stamp)
+    /// Whether an increment was made at `stamp` or later.
+    pub fn has_increment_since(&self, stamp: Stamp) -> bool {
+        (self.contributions.iter()).any(|contribution| contribution.end_stamp() >= stamp)
     }
 
     /// Whether merging `self` would tell a node that has `other` anything that its clients can see.
@@ -95,9 +84,10 @@ impl CrdtState {
             newest_stamp: other.stamps.newest_stamp,
             ..self.stamps
         };
+        let [ours, theirs] =
+            [self, other].map(|state| state.contributions.iter().map(CounterContribution::summary));
         stamps != other.stamps
-            || self.is_live(now_ms)
-                && (&self.contributions, &self.value) != (&other.contributions, &other.value)
+            || self.is_live(now_ms) && (self.value != other.value || ours.ne(theirs))
     }
 
     /// The timestamp at which the value was written, if there is one, and the start timestamp of each counter
@@ -154,18 +144,21 @@ impl CrdtState {
             stamps.write_stamp = written;
             self.value.clone_from(&other.value);
         }
-        for contribution in &other.contributions {
-            self.add_contribution(*contribution);
-        }
         self.contributions
-            .retain(|contribution| contribution.start_stamp >= written);
+            .retain_mut(|contribution| contribution.discard_before(written));
+        for mut contribution in other.contributions.iter().cloned() {
+            if contribution.discard_before(written) {
+                self.add_contribution(contribution);
+            }
+        }
     }
 
     /// Adds a counter contribution, or replaces an earlier state of it.
-    pub fn add_contribution(&mut self, contribution: CounterContribution) {
+    fn add_contribution(&mut self, contribution: CounterContribution) {
         let all = &mut self.contributions;
         match all.binary_search_by_key(&contribution.id, |existing| existing.id) {
-            Ok(index) => all[index] = all[index].max(contribution),
+            Ok(index) if all[index] < contribution => all[index] = contribution,
+            Ok(_) => {}
             Err(index) => all.insert(index, contribution),
         }
     }
@@ -179,18 +172,15 @@ mod tests {
     fn random_state(random: &mut impl FnMut(u64) -> u64) -> CrdtState {
         let write_stamp = Stamp(random(4));
         let expiry_stamp = Stamp(write_stamp.0 + random(3));
-        // A contribution's id determines its start timestamp.
-        let contribution = |id: u64, increment_count: u64| CounterContribution {
-            id,
-            start_stamp: Stamp(id),
-            increment_count,
-            increment_sum: increment_count as i64 * (id as i64 - 2),
+        // A contribution's id determines its increments, of which the state has some.
+        let contribution = |id: u64| {
+            let increments = (0..random(4)).map(|n| (Stamp(id - 1 + n), id as i64 - 2));
+            let increments = Vec::from_iter(increments);
+            increments.first()?;
+            let mut contribution = CounterContribution::of(id, &increments, Stamp::default());
+            contribution.discard_before(write_stamp).then_some(contribution)
         };
-        let contributions = (1..5).map(|id| contribution(id, random(4)));
-        let contributions = contributions.filter(|contribution| {
-            contribution.increment_count > 0 && contribution.start_stamp >= write_stamp
-        });
-        let contributions: Vec<CounterContribution> = contributions.collect();
+        let contributions = Vec::from_iter((1..5).filter_map(contribution));
         CrdtState {
             stamps: KeyStamps {
                 write_stamp,
@@ -239,12 +229,8 @@ mod tests {
     }
 
     fn counter(started: u64, id: u64, increment_sum: i64) -> CrdtState {
-        let contribution = CounterContribution {
-            id,
-            start_stamp: Stamp(started),
-            increment_count: 1,
-            increment_sum,
-        };
+        let increments = [(Stamp(started), increment_sum)];
+        let contribution = CounterContribution::of(id, &increments, Stamp::default());
         CrdtState {
             contributions: vec![contribution],
             ..CrdtState::default()

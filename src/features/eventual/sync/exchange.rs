@@ -328,11 +328,8 @@ impl PeerSync {
     /// Serves `MERGE_REQUEST`. The response tells the peer up to which timestamp it has this node's changes.
     async fn serve_merge(&self, peer: Option<&Peer>, records: Bytes) -> Option<Vec<u8>> {
         let current_until = peer.map(Peer::current_until).unwrap_or_default();
-        let request = match records.is_empty() && peer.is_some_and(|peer| peer.is_stopping.get()) {
-            true => SyncRequest::PushChanges,
-            false => SyncRequest::MergeRecords(records, current_until),
-        };
-        self.query_cores(request).await?;
+        self.query_cores(SyncRequest::MergeRecords(records, current_until))
+            .await?;
         let delivered_until = match peer.filter(|peer| peer.is_complete()) {
             Some(peer) if peer.is_sending.get() => peer.delivered_until.get(),
             Some(_) => self.queued_until(),

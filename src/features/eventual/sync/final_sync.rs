@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::clock;
-use crate::base::limits::EVENTUAL_FINAL_SYNC_RECEIVE_MS;
-use crate::features::eventual::{Stamp, SyncRequest};
+use crate::features::eventual::SyncRequest;
 use crate::rt;
 
 use super::exchange::PeerSync;
@@ -66,27 +65,10 @@ impl PeerSync {
         }
     }
 
-    /// Waits briefly until this node has the peers' changes up to `stamp`. Each heartbeat makes a peer push them.
-    async fn await_changes(self: &Rc<Self>, peers: &[Rc<Peer>], stamp: Stamp) {
-        let deadline_ms = clock::monotonic_ms() + EVENTUAL_FINAL_SYNC_RECEIVE_MS;
-        let is_awaited = |peer: &Rc<Peer>| {
-            peer.received_until.get() < stamp && peer.is_reachable(clock::monotonic_ms())
-        };
-        while peers.iter().any(is_awaited) && clock::monotonic_ms() < deadline_ms {
-            self.push_to_peers(&Bytes::new());
-            rt::sleep(POLL_INTERVAL).await;
-        }
-    }
-
     /// Returns whether a node that stays has all the data, or there is none to hand over.
     async fn run_final_sync(self: &Rc<Self>) -> Option<bool> {
         let (started_ms, peers) = (clock::monotonic_ms(), self.peer_list());
-        let after_last_write = Stamp::from_unix_ms(clock::now_ms() + 1);
         let has_answered = |peer: &&Rc<Peer>| peer.last_answered_ms.get() >= started_ms;
-        self.push_all_changes(&peers, started_ms).await?;
-        self.await_changes(&peers, after_last_write).await;
-        self.query_cores(SyncRequest::SplitCounters(self.received_until()))
-            .await?;
         self.push_all_changes(&peers, started_ms).await?;
         if self.is_initial_sync_pending.get() || peers.is_empty() {
             return Some(true);

@@ -16,7 +16,7 @@
 //! | 4 compare done | duration of the full comparison in ms, and the timestamp up to which the sender has all members' changes (u64 each) | that timestamp of the responder |
 //!
 //! Releases before cluster version 5 neither send nor read the timestamps of kinds 1 and 4. An empty merge request is a
-//! heartbeat. That of a stopping node makes the responder push its changes at once.
+//! heartbeat.
 //!
 //! Invariants
 //! - Each peer's send queue is bounded. Records that do not fit are dropped, and anti-entropy repairs the loss once the
