@@ -62,6 +62,8 @@ pub const CUT_STATE_ID: u16 = 758;
 pub const LOCKED_REPLY: &[u8] = b"L";
 /// The same for a command over several slots, if the group does not serve them all.
 pub const MISROUTED_REPLY: &[u8] = b"M";
+/// Stands for the reply to a deferrable read, once the earlier replies of its call are large.
+pub const DEFERRED_REPLY: &[u8] = b"D";
 
 /// A step that changes the catalog, and so needs all shards.
 const fn write_step(id: u16, name: &'static str, arity: i32) -> Spec {

@@ -208,6 +208,8 @@ pub struct Caller {
 pub enum CallerPath {
     /// In log order.
     Ordered,
+    /// In log order. A read of another node, which sends it again if it gets `DEFERRED_REPLY`.
+    Deferrable,
     /// A read that was sent directly to the shard, and needs no read index.
     Direct,
     /// As `Direct`, but linearizable under the leader's lease. It needs a read index if the shard cannot answer it.
@@ -252,7 +254,7 @@ impl Caller {
 
     #[inline]
     pub fn is_ordered(&self) -> bool {
-        self.path == CallerPath::Ordered
+        matches!(self.path, CallerPath::Ordered | CallerPath::Deferrable)
     }
 
     /// Whether the keys that the command reads are tracked for the connection.

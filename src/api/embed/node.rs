@@ -250,7 +250,7 @@ impl Node {
         self.0.node_state.is_leader()
     }
 
-    pub(in crate::api) fn is_partitioned(&self) -> bool {
+    fn is_partitioned(&self) -> bool {
         self.0.node_state.home_range() != SlotRange::ALL
     }
 

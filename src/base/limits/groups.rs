@@ -19,6 +19,14 @@ pub const GROUP_DOWN_AFTER_MS: u64 = 4 * GOSSIP_INTERVAL_MS;
 /// without waiting for other connections' commands. At the limit, further commands are batched into larger RPCs.
 pub const FORWARD_RPCS_IN_FLIGHT_MAX: usize = 8;
 
+/// The bytes of replies to one forwarding RPC beyond which a core defers its further reads. The sender sizes its RPCs
+/// to match.
+pub const FORWARD_REPLY_BYTES_SOFT: usize = if cfg!(feature = "sim") {
+    64
+} else {
+    4 * 1024 * 1024
+};
+
 /// The bytes of forwarded, unanswered commands above which a client connection is paused until replies arrive. The
 /// bound is per connection, so a group that is down holds up only the connections that use it.
 pub const FORWARD_BYTES_PER_CLIENT_MAX: usize = 1024 * 1024;

@@ -382,7 +382,11 @@ impl Replica {
                 Verdict::Filter => {
                     let new = || DeletedKeys::new(self.collector.budget_bytes / FILTER_DIVISOR);
                     let keys = self.collector.deleted_keys.get_or_insert_with(new);
-                    keys.insert(db as u8, Hash64::from_sort_key(position), tombstone.data_stamp);
+                    keys.insert(
+                        db as u8,
+                        Hash64::from_sort_key(position),
+                        tombstone.data_stamp,
+                    );
                     dropped_until = dropped_until.max(tombstone.stamps.deletion_stamp(now_ms));
                     removed.push(position);
                 }

@@ -209,7 +209,14 @@ impl Replica {
                 None => (RecordKey::ScanPosition(hash.sort_key()), (None, &[][..])),
             };
             let place = (tombstone.slot, db);
-            record::encode(out, place, subject, tombstone.stamps, data, self.may_send_runs);
+            record::encode(
+                out,
+                place,
+                subject,
+                tombstone.stamps,
+                data,
+                self.may_send_runs,
+            );
         }
     }
 
@@ -370,7 +377,10 @@ impl Replica {
         let value = Value::String(Text::from_bytes_detect_int(&text));
         handle.set(key, value, stamps.expires_at_ms);
         metadata.tombstones.remove(hash.sort_key());
-        let replaced = metadata.key_meta.remove(&hash).and_then(|meta| meta.counter);
+        let replaced = metadata
+            .key_meta
+            .remove(&hash)
+            .and_then(|meta| meta.counter);
         let is_counter = !state.contributions.is_empty();
         let base_value = state.value.as_deref().map(parse_counter_base);
         let counter = match base_value {
@@ -420,5 +430,12 @@ fn encode_entry(
         ),
         None => (Some(&text[..]), &[][..]),
     };
-    record::encode(out, slot_and_db, RecordKey::Key(key), stamps, data, may_have_runs);
+    record::encode(
+        out,
+        slot_and_db,
+        RecordKey::Key(key),
+        stamps,
+        data,
+        may_have_runs,
+    );
 }

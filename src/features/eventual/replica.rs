@@ -621,7 +621,9 @@ impl Replica {
                     ..Counter::default()
                 })
             });
-            let outage_start = self.has_peers.then_some(self.collector.progress.outage_start);
+            let outage_start = self
+                .has_peers
+                .then_some(self.collector.progress.outage_start);
             counter.add_local_increments(&update, stamp, outage_start, &mut self.rng);
         }
         metadata.key_meta.insert(update.hash, meta);
@@ -671,7 +673,10 @@ impl Counter {
         };
         // Most counters of a rate limiter get few increments.
         all.reserve_exact(1);
-        all.insert(all.partition_point(|one| one.id < self.own_id), contribution);
+        all.insert(
+            all.partition_point(|one| one.id < self.own_id),
+            contribution,
+        );
     }
 }
 

@@ -8,11 +8,13 @@ use bytes::Bytes;
 
 use crate::base::config::Config;
 use crate::base::layout::Layout;
+use crate::base::limits::FORWARD_REPLY_BYTES_SOFT;
 use crate::base::metrics::{AclLog, AclLogEntry, CoreMetrics, Counters, Timing};
 use crate::base::sync::Mutex;
 use crate::base::{clock, escape};
 use crate::catalog::Catalog;
 use crate::client::{Clients, DirectCommands, INTERNAL_CLIENT, WaitHandle};
+use crate::command::cross_group::DEFERRED_REPLY;
 use crate::command::wait_parts::ReadyKey;
 use crate::command::{
     ChangeOrigin, Fanout, Flags, Listener, LongScript, PermissionDenial, ScriptId, Spec, mutation,
@@ -33,7 +35,9 @@ use crate::node::raft_core::RaftCore;
 use crate::psync::Primary;
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::rt::per_core::PerCore;
-use crate::shard::{Caller, Delivery, ForwardedCommand, Host, RemoteWait, ShardMessage, WaiterId};
+use crate::shard::{
+    Caller, CallerPath, Delivery, ForwardedCommand, Host, RemoteWait, ShardMessage, WaiterId,
+};
 
 use super::busy_core::CoreScripts;
 use super::command_log::{CostObservers, Sender};
@@ -59,6 +63,8 @@ pub(in crate::node) struct Outboxes {
     /// For each core, the read commands to send to its shard.
     pub reads: PerCore<DirectCommands>,
     replies: PerCore<Replies>,
+    /// The client id of the last call of another node that this core has replied to, and the bytes of those replies.
+    proxied_reply_bytes: (u64, usize),
     pub costs: CostObservers,
     acl_log_len_max: usize,
     pub acl_log: Arc<Mutex<AclLog>>,
@@ -101,6 +107,7 @@ impl Outboxes {
             },
             reads: PerCore::new(layout.cores),
             replies: PerCore::new(layout.cores),
+            proxied_reply_bytes: (0, 0),
             costs: CostObservers::new(shared.next_command_log_ids),
             acl_log_len_max: 0,
             acl_log: shared.acl_log,
@@ -304,8 +311,16 @@ impl Outboxes {
     /// returns it to that node.
     #[cold]
     fn reply_to_proxied_request(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
+        let before = match self.proxied_reply_bytes {
+            (client, bytes) if client == caller.client => bytes,
+            _ => 0,
+        };
         let mut reply = Vec::new();
-        write(&mut reply);
+        match caller.path == CallerPath::Deferrable && before > FORWARD_REPLY_BYTES_SOFT {
+            true => reply.extend_from_slice(DEFERRED_REPLY),
+            false => write(&mut reply),
+        }
+        self.proxied_reply_bytes = (caller.client, before + reply.len());
         self.send(self.layout.raft_core, Message::ProxiedReply(*caller, reply));
     }
 

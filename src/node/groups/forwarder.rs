@@ -14,7 +14,7 @@
 //!
 //! A leader refuses a call whose writes may allocate more than it has room for, and names these *growing* writes
 //! (`reserve.rs`). Their connections then back off too, and the next calls carry half as many of them. A call that
-//! passes allows twice its number.
+//! passes allows twice its number. `read_pacing.rs` limits the reads.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
@@ -42,6 +42,7 @@ use crate::node::order::timeouts::NoQuorumTimeout;
 use crate::shard::connection_order::{ConnectionId, Connections, connection};
 use crate::shard::{Caller, ForwardedCommand, Handback};
 
+use super::read_pacing::{ReadReplies, is_repeatable};
 use super::task_lock::{TaskLock, TaskLockGuard};
 
 const OVERTAKEN_MESSAGE: &str =
@@ -177,6 +178,8 @@ struct GroupQueue {
     growing_max: Option<usize>,
     /// The group has had no room for the last call with growing writes.
     lacks_room: bool,
+    /// The most reads in a call, once the group has replied to one.
+    reads_max: Option<usize>,
     /// When the group was last known to be working, although commands waited for it.
     working_ms: u64,
     /// For how long commands have waited without a sign of life from the group. This core's stalls do not count.
@@ -570,6 +573,7 @@ impl Forwarder {
         });
         let (mut growing_left, mut postponed) = (kind.growing_max(queue), HashSet::new());
         let (mut held, mut changes_shared_catalog) = (Vec::new(), None);
+        let mut reads_left = queue.reads_max.unwrap_or(usize::MAX);
         while let Some(item) = queue.items.pop_front() {
             let ForwardedCommand {
                 caller, command, ..
@@ -577,7 +581,7 @@ impl Forwarder {
             let growing_left = growing_left
                 .as_mut()
                 .filter(|_| item.counts_as_growing(kind));
-            if growing_left == Some(&mut 0) {
+            if growing_left == Some(&mut 0) || caller.is_read && reads_left == 0 {
                 postponed.insert(connection(caller));
             }
             if !is_wanted(&item)
@@ -607,6 +611,7 @@ impl Forwarder {
                 break;
             }
             growing_left.into_iter().for_each(|left| *left -= 1);
+            reads_left -= usize::from(caller.is_read);
             call.push(item);
         }
         held.into_iter()
@@ -627,7 +632,9 @@ impl Forwarder {
 
     /// The request of call `id`. It is empty if that call has ended.
     pub fn request(&self, id: u64) -> RemoteRequest<'_> {
-        self.sender.request(id)
+        let mut request = self.sender.request(id);
+        request.allow_deferral(is_repeatable);
+        request
     }
 
     /// See [`Sender::assign_call_id`].
@@ -702,11 +709,14 @@ impl Forwarder {
         may_retry: impl Fn(&CallTarget, &QueuedCommand) -> bool,
     ) -> Option<u64> {
         let (mut retries, mut locked, mut has_timed_out) = (Vec::new(), Vec::new(), false);
-        let mut growing_count = 0;
+        let (mut growing_count, mut reads, mut deferred) = (0, ReadReplies::default(), Vec::new());
         let on_command = |target: &CallTarget, item: QueuedCommand, result: ItemResult<'_>| {
             growing_count += usize::from(item.is_growing == Some(true));
             let caller = item.forwarded_command.caller;
             match result {
+                ItemResult::Replied {
+                    replies: [reply], ..
+                } if reads.is_deferred(&caller, reply) => deferred.push(item),
                 ItemResult::Replied {
                     replies: [reply], ..
                 } if reply == LOCKED_REPLY
@@ -746,6 +756,7 @@ impl Forwarder {
         if has_replied {
             queue.silence_ms = 0;
         }
+        queue.reads_max = reads.reads_max().or(queue.reads_max);
         if has_replied && growing_count > 0 {
             queue.lacks_room = false;
             queue.growing_max = queue.growing_max.max(Some(2 * growing_count));
@@ -758,7 +769,7 @@ impl Forwarder {
             false => queue.must_find_leader = true,
         }
         let backoff_ms = self.start_lock_backoff((id, group), &mut locked);
-        retries.append(&mut locked);
+        retries.extend(locked.into_iter().chain(deferred));
         if !retries.is_empty() {
             self.requeue(retries, map);
         }

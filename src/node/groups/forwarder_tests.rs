@@ -6,7 +6,8 @@ use bytes::Bytes;
 use crate::base::config::Durability;
 use crate::base::error::ErrorCode;
 use crate::base::limits::{
-    DEPOSED_LEADER_TIMEOUT_MS, NO_QUORUM_TIMEOUT_MS, OVERDUE_FORWARD_TIMEOUT_MS,
+    DEPOSED_LEADER_TIMEOUT_MS, FORWARD_REPLY_BYTES_SOFT, FORWARD_RPCS_IN_FLIGHT_MAX,
+    NO_QUORUM_TIMEOUT_MS, OVERDUE_FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::base::slot_owners::{Claim, SlotOwners};
@@ -429,4 +430,30 @@ fn a_stall_restarts_the_timeouts_but_a_series_of_them_hides_no_outage() {
         }
     }
     assert!(stall_count > 1);
+}
+
+#[test]
+fn a_deferred_read_is_repeated_with_the_later_reads_of_its_connection() {
+    let mut harness = Harness::new();
+    for (client, command) in [(1, "a"), (1, "b"), (2, "c"), (1, "d"), (3, "e")] {
+        harness.push(client, 200, command);
+    }
+    let (ids, _) = harness.take_calls();
+    harness.complete_call(ids[0], &["+a", "D", "+c", "+old", "D"]);
+    assert_eq!(harness.take_replies(), ["+a", "+c"]);
+    assert_eq!(harness.take_calls().1, ["100:bde"]);
+}
+
+#[test]
+fn calls_carry_as_many_reads_as_the_last_replies_leave_room_for() {
+    let mut harness = Harness::new();
+    let large = "+".repeat(FORWARD_REPLY_BYTES_SOFT / 2).leak();
+    harness.push(1, 200, "a");
+    let (ids, _) = harness.take_calls();
+    harness.complete_call(ids[0], &[large]);
+    (0..100).for_each(|client| harness.push(client, 200, "a"));
+    let (ids, sizes) = harness.take_call_sizes();
+    assert_eq!(sizes, [2; FORWARD_RPCS_IN_FLIGHT_MAX]);
+    harness.complete_call(ids[0], &["+a", "+a"]);
+    assert_eq!(harness.take_call_sizes().1, [84]);
 }

@@ -82,6 +82,7 @@ pub mod moves;
 #[cfg(test)]
 mod order_model_tests;
 mod parts;
+mod read_pacing;
 mod reserve;
 mod scripts;
 mod serve;

@@ -32,9 +32,9 @@ use super::entry::RESERVED_HEADER_BYTES;
 use super::outcomes::{CallOutcome, CallOutcomes};
 use super::proxy::ProxyReplies;
 use super::remote::{
-    COMMAND_FLAG_LOGGED_READ, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3, REQUEST_FLAG_ALL_VOTERS,
-    REQUEST_FLAG_CLIENT_TABLE, REQUEST_FLAG_DIVISIBLE, REQUEST_FLAG_FSYNC, REQUEST_FLAG_TAG_ERRORS,
-    durability_flags, encode_reply,
+    COMMAND_FLAG_DEFERRABLE, COMMAND_FLAG_LOGGED_READ, COMMAND_FLAG_READ, COMMAND_FLAG_RESP3,
+    REQUEST_FLAG_ALL_VOTERS, REQUEST_FLAG_CLIENT_TABLE, REQUEST_FLAG_DIVISIBLE, REQUEST_FLAG_FSYNC,
+    REQUEST_FLAG_TAG_ERRORS, durability_flags, encode_reply,
 };
 use super::sequencer::Sequencer;
 use super::submission::Submission;
@@ -357,7 +357,11 @@ fn caller(client: u64, seq: usize, flags: u8) -> Caller {
         seq: seq as u32,
         core: 0,
         is_read: flags & COMMAND_FLAG_READ != 0,
-        path: CallerPath::Ordered,
+        // Every call makes progress.
+        path: match flags & COMMAND_FLAG_DEFERRABLE != 0 && seq > 0 {
+            true => CallerPath::Deferrable,
+            false => CallerPath::Ordered,
+        },
         protocol: match flags & COMMAND_FLAG_RESP3 {
             0 => Protocol::Resp2,
             _ => Protocol::Resp3,

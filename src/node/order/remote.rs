@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 1 | flags. 1: fsync the writes; 2: fsync them on every voter; 4: tag the errors; 8: a client table follows; 16: the sender knows [`STATUS_NO_ROOM`] |
 //! | 4 | the number of commands |
-//! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3; 4: log this read |
+//! | 1 per command | flags. 1: the command is a read; 2: its client speaks RESP3; 4: log this read; 8: this read is deferrable |
 //! | 4 | length of the encoded writes in bytes |
 //! | .. | the writes, then the reads, as encoded by `command::mutation` |
 //! | .. | from cluster version 4: the client table (see `client_labels`) |
@@ -18,11 +18,13 @@
 //! | .. | the replies in the order of the commands, each preceded by its length (4 bytes) |
 //!
 //! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
-//! slot; `command::cross_group` has two more such replies. A response that a replica has computed from the log
+//! slot; `command::cross_group` has three more such replies. A response that a replica has computed from the log
 //! (`outcomes`) omits the reads that were not logged.
 //!
 //! If the request asks for it, each error starts with a tag instead of `-`: `E` for the command's result, otherwise as
 //! in [`Failure`]. Releases before 0.3.0 neither ask for tags nor send them.
+
+use std::collections::HashSet;
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -50,6 +52,7 @@ const TAG_RESULT: u8 = b'E';
 pub const COMMAND_FLAG_READ: u8 = 1;
 pub const COMMAND_FLAG_RESP3: u8 = 2;
 pub const COMMAND_FLAG_LOGGED_READ: u8 = 4;
+pub const COMMAND_FLAG_DEFERRABLE: u8 = 8;
 
 /// The status byte of a response for [`Outcome::Refused`].
 pub const STATUS_REFUSED: u8 = 1;
@@ -160,6 +163,27 @@ impl<'a> RemoteRequest<'a> {
     pub fn log_last_read(&mut self) {
         if let Some((flags, _)) = self.commands.last_mut() {
             *flags |= COMMAND_FLAG_LOGGED_READ;
+        }
+    }
+
+    /// Lets the leader defer each read that `is_repeatable`, unless a later command of its client is not.
+    pub fn allow_deferral(&mut self, is_repeatable: impl Fn(&[u8]) -> bool) {
+        if self.read_bytes == 0 {
+            return;
+        }
+        let (mut commands, mut pinned) = (self.commands.iter_mut().rev(), HashSet::new());
+        for (caller, count) in self.client_runs.iter().rev() {
+            let mut is_deferrable = !pinned.contains(&connection(caller));
+            for (flags, command) in commands.by_ref().take(*count as usize) {
+                is_deferrable =
+                    is_deferrable && *flags & COMMAND_FLAG_READ != 0 && is_repeatable(command);
+                if is_deferrable {
+                    *flags |= COMMAND_FLAG_DEFERRABLE;
+                }
+            }
+            if !is_deferrable {
+                pinned.insert(connection(caller));
+            }
         }
     }
 
@@ -309,6 +333,7 @@ pub fn decode_replies(mut response: Bytes) -> Option<RemoteReplies> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::submission::internal_caller;
     use super::*;
 
     #[test]
@@ -321,6 +346,22 @@ mod tests {
             &request.to_bytes()[..],
             b"\x07\x03\0\0\0\x03\0\x01\x02\0\0\0WWrs"
         );
+    }
+
+    #[test]
+    fn a_read_is_deferrable_if_the_rest_of_its_connection_is_repeatable() {
+        let mut request = RemoteRequest::default();
+        let commands = [(1, "r"), (2, "r"), (3, "r"), (1, "W"), (2, "s"), (1, "r")];
+        for (client, command) in commands {
+            let caller = Caller {
+                client,
+                is_read: command != "W",
+                ..internal_caller(0)
+            };
+            request.push_from(&caller, command.as_bytes());
+        }
+        request.allow_deferral(|command| command != b"s");
+        assert_eq!(request.to_bytes()[5..11], [1, 1, 9, 0, 1, 9]);
     }
 
     /// Passes `reply` through a response, and returns what the sender makes of it.

@@ -37,6 +37,7 @@ mod disasters;
 mod failover;
 mod generations;
 mod large_keys;
+mod large_replies;
 mod long_scans;
 mod memory;
 mod move_clients;

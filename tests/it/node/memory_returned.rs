@@ -10,17 +10,6 @@ fn number(client: &mut TestClient, field: &str) -> u64 {
     client.info_field(field).parse().unwrap()
 }
 
-fn peak_resident_bytes(server: &Server) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let kib = status
-        .split("VmHWM:")
-        .nth(1)
-        .unwrap()
-        .split_whitespace()
-        .next();
-    kib.unwrap().parse::<u64>().unwrap() * 1024
-}
-
 #[test]
 fn maxmemory_clients_holds_during_a_burst_of_messages() {
     for cores in CORE_COUNTS {
@@ -31,14 +20,14 @@ fn maxmemory_clients_holds_during_a_burst_of_messages() {
             .for_each(|one| drop(one.run("SUBSCRIBE c")));
         let mut publisher = server.client();
         assert_eq!(publisher.run("CLIENT NO-EVICT on"), ok());
-        let before = peak_resident_bytes(&server);
+        let before = crate::kit::peak_resident_bytes(server.pid());
         publisher.send(command(&["PUBLISH", "c", &"x".repeat(100_000)]).repeat(100));
         publisher.replies(100);
         eventually("clients are evicted", || {
             number(&mut publisher, "evicted_clients") > 0
         });
         // Without the limit, the subscribers would buffer 1 GB.
-        let grown = peak_resident_bytes(&server) - before;
+        let grown = crate::kit::peak_resident_bytes(server.pid()) - before;
         assert!(grown < 200 * MIB, "{} MiB", grown / MIB);
     }
 }

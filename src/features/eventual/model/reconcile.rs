@@ -124,11 +124,7 @@ mod tests {
     }
 
     /// The value and the expiry that clients see at time 100.
-    fn merged(
-        local: CrdtState,
-        remote: &CrdtState,
-        knowledge: Knowledge,
-    ) -> Option<(i64, u64)> {
+    fn merged(local: CrdtState, remote: &CrdtState, knowledge: Knowledge) -> Option<(i64, u64)> {
         let now_ms = START_MS + 100;
         let knowledge = Knowledge {
             now_ms,

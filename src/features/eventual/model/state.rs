@@ -178,7 +178,9 @@ mod tests {
             let increments = Vec::from_iter(increments);
             increments.first()?;
             let mut contribution = CounterContribution::of(id, &increments, Stamp::default());
-            contribution.discard_before(write_stamp).then_some(contribution)
+            contribution
+                .discard_before(write_stamp)
+                .then_some(contribution)
         };
         let contributions = Vec::from_iter((1..5).filter_map(contribution));
         CrdtState {

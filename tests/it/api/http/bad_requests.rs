@@ -130,11 +130,8 @@ fn unread_responses_use_bounded_memory() {
         served > 0 && refused > 0 && served + refused == 64,
         "{served}"
     );
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let peak = peak.and_then(|text| text.trim().strip_suffix(" kB"));
-    let peak_kb: u64 = peak.unwrap().parse().unwrap();
-    assert!(peak_kb < 1 << 20, "{peak_kb} kB");
+    let peak = crate::kit::peak_resident_bytes(server.pid());
+    assert!(peak < 1 << 30, "{peak} bytes");
 }
 
 #[test]

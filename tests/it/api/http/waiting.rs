@@ -81,9 +81,7 @@ fn concurrent_large_replies_use_bounded_memory() {
         let statuses = Vec::from_iter(heads.map(|head| head.unwrap().status));
         assert!(statuses.contains(&200) && statuses.contains(&504));
         assert!(statuses.iter().all(|status| [200, 504].contains(status)));
-        let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-        let peak = crate::kit::field(&status, "VmHWM").unwrap();
-        let peak_kb: u64 = peak.trim().trim_end_matches(" kB").parse().unwrap();
-        assert!(peak_kb < 900 << 10, "{cores} cores: {peak_kb} kB");
+        let peak = crate::kit::peak_resident_bytes(server.pid());
+        assert!(peak < 900 << 20, "{cores} cores: {peak} bytes");
     }
 }

@@ -77,7 +77,6 @@ pub async fn handle_key(request: ApiRequest<'_>) -> HttpResult {
         session: &session,
         key: &key,
         is_head: parts.method == Method::HEAD,
-        is_partitioned: state.node.is_partitioned(),
         headers: &parts.headers,
         budget: &state.body_budget,
     };

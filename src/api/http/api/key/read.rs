@@ -13,7 +13,6 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use crate::api::embed::{Error, Reply};
 use crate::api::http::api::versions::Preconditions;
 use crate::api::http::body::{ResponseBody, busy_error, reserve_body_memory};
-use crate::api::http::limits::HTTP_SMALL_BODY_BYTES;
 use crate::api::http::replies::{command_error, transaction_results};
 use crate::api::http::response::{HttpError, HttpResponse, HttpResult};
 use crate::api::http::session::HttpSession;
@@ -33,7 +32,6 @@ pub struct KeyRead<'r> {
     pub session: &'r HttpSession<'r>,
     pub key: &'r [u8],
     pub is_head: bool,
-    pub is_partitioned: bool,
     pub headers: &'r HeaderMap,
     pub budget: &'r Arc<MemoryBudget>,
 }
@@ -52,8 +50,6 @@ struct StoredValue {
 #[derive(Clone, Copy)]
 enum Extent {
     Length,
-    /// All of it if it is small. Another group would copy a large one, even if the budget then has no room for it.
-    Start,
     /// All of it. The core adds it to the reservation, unless that `is_reserved` already.
     Whole {
         is_reserved: bool,
@@ -107,9 +103,8 @@ fn take_answer(answers: &mut Answers) -> Result<Answer<'_>, HttpError> {
 impl KeyRead<'_> {
     pub async fn read_replicated(&self, conditions: &Preconditions) -> HttpResult {
         let reservation = Arc::new(self.budget.empty_reservation());
-        let mut extent = match self.is_partitioned {
-            _ if self.is_head || conditions.is_conditional() => Extent::Length,
-            true => Extent::Start,
+        let mut extent = match self.is_head || conditions.is_conditional() {
+            true => Extent::Length,
             false => Extent::Whole { is_reserved: false },
         };
         loop {
@@ -129,7 +124,6 @@ impl KeyRead<'_> {
                 return Ok(self.response(StatusCode::NOT_MODIFIED, &value, "".into()));
             }
             extent = match extent {
-                Extent::Start if length > HTTP_SMALL_BODY_BYTES => Extent::Length,
                 Extent::Length if !self.is_head => match reservation.resize(length) {
                     true => Extent::Whole { is_reserved: true },
                     false => return Err(busy_error()),
@@ -147,15 +141,8 @@ impl KeyRead<'_> {
     ) -> Result<[Field; 3], HttpError> {
         let key = self.key;
         let version: &[&[u8]] = &[b"OBJECT", b"VERSION", key];
-        let mut buffer = itoa::Buffer::new();
         let read: &[&[u8]] = match extent {
             Extent::Length => &[b"STRLEN", key],
-            Extent::Start => &[
-                b"GETRANGE",
-                key,
-                b"0",
-                buffer.format(HTTP_SMALL_BODY_BYTES).as_bytes(),
-            ],
             Extent::Whole { .. } => &[b"GET", key],
         };
         let run = |first: Option<&[u8]>, last: &[&[u8]]| {
