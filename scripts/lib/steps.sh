@@ -4,6 +4,8 @@
 #
 # If $steps_record names a file, a run leaves its failures there: on each line a step, a tab, and its failed tests if
 # they are known. With $steps_only_failed, only those and the prerequisites run.
+#
+# If $steps_deadline is set, every step times out that many seconds after the start, at the latest.
 
 # The process id of the last job in each lane.
 declare -A lanes=()
@@ -30,6 +32,9 @@ count() {
 run() {
     local name=$1 seconds=$2 begun=$SECONDS TIMEFORMAT='%0R %0U %0S' status wall user system
     shift 2
+    if [ -n "${steps_deadline:-}" ] && ((SECONDS + seconds > steps_deadline)); then
+        seconds=$((steps_deadline > SECONDS ? steps_deadline - SECONDS : 1))
+    fi
     output=$(mktemp "$steps_dir/XXXXXX.log")
     : >"$output.skips"
     flock "$steps_dir" echo "=== $name: started, output in $output"
@@ -94,6 +99,13 @@ panics_of_failed_tests() {
         left-- > 0 { print substr($0, 1, 300) }' | head -40
 }
 
+# Filters a test binary's output: the slow tests that have not ended.
+unfinished_tests() {
+    awk '/^test .* has been running for over / { running[$2] }
+        /^test .* \.\.\. / { delete running[$2] }
+        END { for (name in running) print "unfinished: " name }'
+}
+
 # tests NAME SECONDS COMMAND..: counts what cargo's `test result:` lines say, less the skipped tests.
 tests() {
     local names=()
@@ -123,6 +135,7 @@ tests() {
     count "$passed" "$bad" "$1: $(printf '%s ' "${names[@]:0:20}")"
     [ "$bad" != 0 ] || return 0
     panics_of_failed_tests <"$output" >>"$steps_dir/panics"
+    unfinished_tests <"$output" >>"$steps_dir/panics"
     # Without a summary, some tests have not run.
     grep -q '^test result:' "$output" || names=()
     printf '%s\t%s\n' "$1" "${names[*]}" >>"$steps_dir/failed"

@@ -101,6 +101,16 @@ fn a_failure_timeout_or_crash_of_a_queued_step_fails_the_run() {
 }
 
 #[test]
+fn the_deadline_ends_a_step_and_the_summary_names_the_test_that_hangs() {
+    let steps = r#"steps_deadline=0; tests unit 600 sh -c '
+        printf "test %s has been running for over 60 seconds\n" slow stuck
+        echo "test slow ... ok"; exec sleep 600'"#;
+    let summary = "unit: timed out after 1 s\nunfinished: stuck\nfailed: unit:  \n\
+                   0 passed, 1 failed, 0 skipped\n";
+    assert_eq!(run_steps("", steps), (false, summary.into()));
+}
+
+#[test]
 fn the_duration_of_a_step_is_recorded() {
     let steps = r#"step nap 60 sleep 1
         step timed 60 test "$(steps_times | awk '$4 == "nap" { print $2 }')" -ge 1"#;

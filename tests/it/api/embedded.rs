@@ -457,6 +457,10 @@ fn the_change_feed_of_a_removed_embedded_node_ends_without_a_gap() {
     let set = changes.next().unwrap().unwrap();
     assert_eq!(set.changes[0].key.as_deref(), Some(&b"before"[..]));
 
+    // A node whose join a removal interrupts tries again.
+    eventually("the join is complete", || {
+        leaves.cluster().members.iter().all(|member| member.voter)
+    });
     let id = leaves.cluster().node_id.to_string();
     eventually("the removal", || {
         stays.execute(["RAFT", "REMOVEPEER", &id]).wait().is_ok()
