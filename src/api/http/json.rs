@@ -22,6 +22,9 @@ use crate::net::resp::{Token, format_double, parse_int, parse_reply_double, repl
 
 const BASE64_KEY: &str = "base64";
 
+/// The escaper reserves six times the size of its input, so it gets a long text in steps.
+const ESCAPE_STEP_BYTES: usize = 4096;
+
 static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 
 /// A JSON text. It refers to the long values that need no escapes, instead of holding a copy.
@@ -55,16 +58,29 @@ impl JsonText {
         if has_any(bytes, |byte| needs_escape(byte) | !byte.is_ascii()) {
             match str::from_utf8(bytes) {
                 Err(_) => return self.push_binary(bytes),
-                Ok(text) if has_any(bytes, needs_escape) => {
-                    self.bytes.reserve(text.len() + text.len() / 4);
-                    return self.push_value(text);
-                }
+                Ok(text) if has_any(bytes, needs_escape) => return self.push_escaped(text),
                 Ok(_) => {}
             }
         }
         self.bytes.push(b'"');
         push_unchanged(self);
         self.bytes.push(b'"');
+    }
+
+    fn push_escaped(&mut self, mut text: &str) {
+        let (out, worst) = (&mut self.bytes, 6 * text.len().min(ESCAPE_STEP_BYTES));
+        out.reserve(text.len() + text.len() / 4 + worst);
+        out.push(b'"');
+        while !text.is_empty() {
+            let (step, rest) = text.split_at(text.floor_char_boundary(ESCAPE_STEP_BYTES));
+            // Each step comes with its own quotation marks. The first takes the place of the last byte for a moment.
+            let (last, at) = (out.pop().expect("the string has begun"), out.len());
+            json_escape_simd::escape_into(step, out);
+            out[at] = last;
+            out.pop();
+            text = rest;
+        }
+        out.push(b'"');
     }
 
     fn push_binary(&mut self, bytes: &[u8]) {
@@ -220,6 +236,16 @@ mod tests {
             let mut out = JsonText::default();
             assert_eq!(write_reply(&mut out, &mut reply), Some(()));
             assert_eq!(parsed(out), expected);
+        }
+    }
+
+    #[test]
+    fn a_long_text_is_escaped_across_the_steps() {
+        for padding in 0..9 {
+            let text = "x".repeat(padding) + &"\"\u{1f600}\\\n\u{1}a".repeat(ESCAPE_STEP_BYTES);
+            let mut out = JsonText::default();
+            out.push_bytes(text.as_bytes());
+            assert_eq!(parsed(out), text);
         }
     }
 
