@@ -1,6 +1,6 @@
 //! Eventually consistent databases under faults: writes on all sides of network partitions, a clock that is an hour off
-//! and jumps, nodes that are unreachable for many rounds of anti-entropy, nodes whose disks are wiped, and
-//! rolling restarts. Meanwhile sessions are renewed on one node, and expire on those that it cannot reach.
+//! and jumps, nodes that are unreachable for many rounds of anti-entropy, nodes whose disks are wiped, full
+//! memory, and rolling restarts. Meanwhile sessions are renewed on one node, and expire on those that it cannot reach.
 //!
 //! Once all faults are healed, the nodes must converge: each key has its last write, each counter the sum of all
 //! acknowledged `INCR`s, each renewed session exists, and no deleted key reappears.
@@ -241,12 +241,104 @@ enum RoundFault {
     Partition,
     /// One node is unreachable for many rounds of anti-entropy.
     LongOutage,
-    /// One node is killed, and may lose its disk.
+    /// One node is unreachable, while the others delete more keys than they have room for tombstones.
+    Deletes,
+    /// One node is killed, and may lose its disk. It has not learnt of a `DEL` between its increments.
     Crash,
     /// Each node in turn increments a counter, stops at once, and starts again.
     RollingRestart,
-    /// The database is flushed while one node is cut off and keeps writing. Eviction deletes keys in the same way.
+    /// The database is flushed while one node is cut off and keeps writing.
     Flush,
+    /// The same, but a full node evicts all earlier keys.
+    Eviction,
+}
+
+/// This leaves room for about a thousand tombstones.
+const SMALL_MEMORY: &str = "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru";
+const UNLIMITED_MEMORY: &str = "CONFIG SET maxmemory 0";
+
+async fn sleep_past_clock_error() {
+    rt::sleep(Duration::from_millis(CLOCK_ERROR_MS)).await;
+}
+
+/// Writes large values until the first is evicted, and with it everything older.
+async fn evict_all(machine: &Rc<Machine>) -> Result<(), String> {
+    sleep_past_clock_error().await;
+    send_with_retries(machine, SMALL_MEMORY).await?;
+    let value = "x".repeat(50_000);
+    for number in 0..1000 {
+        send_with_retries(machine, &format!("SET filler{number} {value}")).await?;
+        rt::sleep(Duration::from_millis(10)).await;
+        if send(machine, "EXISTS filler0").await? == Reply::Int(0) {
+            return send_with_retries(machine, UNLIMITED_MEMORY).await.map(drop);
+        }
+    }
+    Err("nothing was evicted".into())
+}
+
+/// Cuts `victim` off right after it has received many keys, and deletes them until their tombstones are dropped.
+async fn delete_many(
+    cluster: &Cluster,
+    oracle: &Oracle,
+    victim: &Rc<Machine>,
+    other: &Rc<Machine>,
+) -> Result<(), String> {
+    let keys = Vec::from_iter((0..3000).map(|number| format!("many{number}")));
+    for machine in &cluster.machines {
+        send_with_retries(machine, SMALL_MEMORY).await?;
+    }
+    send_with_retries(other, &format!("MSET {} 1", keys.join(" 1 "))).await?;
+    let exists = format!("EXISTS {}", keys.join(" "));
+    while send(victim, &exists).await? != Reply::Int(keys.len() as i64) {
+        rt::sleep(Duration::from_millis(20)).await;
+    }
+    isolate(cluster, victim.number);
+    send(other, &format!("DEL {}", keys.join(" "))).await?;
+    (oracle.deleted_keys.borrow_mut()).extend(keys.into_iter().step_by(100));
+    Ok(())
+}
+
+async fn await_dropped_tombstones(machine: &Rc<Machine>) -> Result<(), String> {
+    let started = Instant::now();
+    while started.elapsed() < CONVERGE_TIMEOUT {
+        let Reply::Text(info) = send(machine, "INFO eventual").await? else {
+            return Err("no INFO".into());
+        };
+        let count = |line: &str| {
+            line.strip_prefix("eventual_deletes_remembered:")?
+                .parse()
+                .ok()
+        };
+        if info
+            .lines()
+            .find_map(count)
+            .is_some_and(|count: u64| count < 1500)
+        {
+            return Ok(());
+        }
+        rt::sleep(Duration::from_secs(1)).await;
+    }
+    Err("the tombstones exceed their budget".into())
+}
+
+/// Cuts `other` off, which then deletes a counter between two increments of `victim`.
+async fn divide_counter(
+    cluster: &Cluster,
+    oracle: &Oracle,
+    victim: &Rc<Machine>,
+    other: &Rc<Machine>,
+) -> Result<(), String> {
+    isolate(cluster, other.number);
+    for (machine, request) in [
+        (victim, "INCRBY n 100"),
+        (other, "DEL n"),
+        (victim, "INCR n"),
+    ] {
+        send(machine, request).await?;
+        sleep_past_clock_error().await;
+    }
+    (oracle.owned_keys.borrow_mut()).insert("n".into(), Reply::Text("1".into()));
+    Ok(())
 }
 
 async fn restart_one_by_one(cluster: &Rc<Cluster>, oracle: &Oracle) -> Result<(), String> {
@@ -280,19 +372,31 @@ async fn inject(
         restart_one_by_one(cluster, oracle).await?;
         return Ok(cluster.machines.to_vec());
     }
+    let other = cluster.machine(1 + victim.number % 3);
+    if fault == RoundFault::Crash {
+        divide_counter(cluster, oracle, victim, other).await?;
+        cluster.kill(victim);
+        reset_all_links(cluster);
+        cluster.start(victim);
+        oracle.await_agreement(cluster).await?;
+    }
     oracle.start_sessions(cluster).await?;
-    if fault == RoundFault::Flush {
+    if matches!(fault, RoundFault::Flush | RoundFault::Eviction) {
         isolate(cluster, victim.number);
-        send(cluster.machine(1 + victim.number % 3), "FLUSHDB").await?;
+        match fault {
+            RoundFault::Flush => drop(send(other, "FLUSHDB").await?),
+            _ => evict_all(other).await?,
+        }
         oracle.acked_sets.take();
         oracle.counter_sums.take();
         (oracle.owned_keys.borrow_mut().values_mut()).for_each(|value| *value = Reply::Nil);
-        rt::sleep(Duration::from_millis(CLOCK_ERROR_MS)).await;
+        sleep_past_clock_error().await;
         return Ok(cluster.machines.to_vec());
     }
     match fault {
         RoundFault::Crash if sim::below(2) == 0 => cluster.wipe(victim),
         RoundFault::Crash => cluster.kill(victim),
+        RoundFault::Deletes => delete_many(cluster, oracle, victim, other).await?,
         RoundFault::Partition if sim::below(3) == 0 => {
             (1..=3).for_each(|one| isolate(cluster, one))
         }
@@ -366,6 +470,7 @@ async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), Stri
             oracle.deleted_keys.borrow_mut().push(key);
         }
         match round {
+            RoundFault::Deletes => await_dropped_tombstones(&other).await?,
             RoundFault::LongOutage => sleep_random_ms(14_000, 16_000).await,
             _ => sleep_random_ms(1000, 5000).await,
         }
@@ -416,6 +521,14 @@ fn eventually_consistent_databases_converge_under_faults() {
             None,
         );
         assert_eq!(result, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn eventually_consistent_databases_converge_with_little_memory() {
+    for seed in 0..2 {
+        let rounds = &[RoundFault::Deletes, RoundFault::Eviction];
+        assert_eq!(run(seed, rounds, None), Ok(()), "seed {seed}");
     }
 }
 
