@@ -8,6 +8,7 @@ mod binary;
 mod cluster;
 mod damaged;
 mod data;
+mod eventual;
 mod fixture;
 mod migration;
 mod partitioned;
