@@ -241,7 +241,7 @@ enum RoundFault {
     Partition,
     /// One node is unreachable for many rounds of anti-entropy.
     LongOutage,
-    /// One node is unreachable, while the others delete more keys than they have room for tombstones.
+    /// One node is unreachable, while the others delete more keys than they have room for tombstones, and restart.
     Deletes,
     /// One node is killed, and may lose its disk. It has not learnt of a `DEL` between its increments.
     Crash,
@@ -341,6 +341,19 @@ async fn divide_counter(
     Ok(())
 }
 
+/// An orderly stop, and a start.
+async fn restart(cluster: &Rc<Cluster>, machine: &Rc<Machine>) -> Result<(), String> {
+    let (done, is_done) = oneshot::channel();
+    spawn_on_node(machine, |running| async move {
+        running.finish_eventual_sync().await;
+        let _ = done.send(());
+    });
+    is_done.await.map_err(|_| "the node is down")?;
+    cluster.kill(machine);
+    cluster.start(machine);
+    send_with_retries(machine, "GET nothing").await.map(drop)
+}
+
 async fn restart_one_by_one(cluster: &Rc<Cluster>, oracle: &Oracle) -> Result<(), String> {
     for machine in &cluster.machines {
         send_with_retries(machine, "INCR count0").await?;
@@ -349,15 +362,7 @@ async fn restart_one_by_one(cluster: &Rc<Cluster>, oracle: &Oracle) -> Result<()
             .borrow_mut()
             .entry("count0".into())
             .or_default() += 1;
-        let (done, is_done) = oneshot::channel();
-        spawn_on_node(machine, |running| async move {
-            running.finish_eventual_sync().await;
-            let _ = done.send(());
-        });
-        is_done.await.map_err(|_| "the node is down")?;
-        cluster.kill(machine);
-        cluster.start(machine);
-        send_with_retries(machine, "GET nothing").await?;
+        restart(cluster, machine).await?;
     }
     Ok(())
 }
@@ -411,6 +416,14 @@ async fn inject(
         }
     }
     oracle.renew_sessions(&writers).await?;
+    if fault == RoundFault::Deletes {
+        for machine in &writers {
+            await_dropped_tombstones(machine).await?;
+        }
+        for machine in &writers {
+            restart(cluster, machine).await?;
+        }
+    }
     Ok(writers)
 }
 
@@ -470,7 +483,6 @@ async fn run_rounds(seed: u64, rounds: &'static [RoundFault]) -> Result<(), Stri
             oracle.deleted_keys.borrow_mut().push(key);
         }
         match round {
-            RoundFault::Deletes => await_dropped_tombstones(&other).await?,
             RoundFault::LongOutage => sleep_random_ms(14_000, 16_000).await,
             _ => sleep_random_ms(1000, 5000).await,
         }

@@ -53,7 +53,8 @@ pub struct PeerProgress {
     pub compared_until: Stamp,
     /// The same for the reachable members.
     pub compared_with_reachable: Stamp,
-    /// This node has received every member's changes up to this timestamp. It is later than `compared_until`.
+    /// This node has received every member's changes up to this timestamp. It is later than `compared_until`, or zero
+    /// while the node is loading.
     pub received_until: Stamp,
     /// No unreachable member has a change of another node that is newer than this. Zero if all are reachable.
     pub outage_start: Stamp,
@@ -195,6 +196,21 @@ impl Collector {
 
     pub fn filter_bytes(&self) -> usize {
         self.deleted_keys.as_ref().map_or(0, DeletedKeys::bytes)
+    }
+
+    /// The watermark of the filter, or zero.
+    pub fn filter_watermark(&self) -> Stamp {
+        (self.deleted_keys.as_ref()).map_or(Stamp(0), DeletedKeys::watermark)
+    }
+
+    /// The [`Tombstone::data_stamp`] for a peer's tombstone of data that this node lacks. A node that is loading may
+    /// have had that data before its restart, and so may an unreachable member.
+    pub fn stamp_of_unseen_data(&self, stamps: KeyStamps) -> Stamp {
+        match (self.progress.received_until, self.progress.outage_start) {
+            (Stamp(0), Stamp(0)) => stamps.newest_stamp,
+            (Stamp(0), outage_start) => stamps.newest_stamp.min(outage_start),
+            _ => Stamp(0),
+        }
     }
 
     /// The timestamp up to which this key's data may have lost its tombstone to the filter, or zero.

@@ -1,6 +1,8 @@
 //! A Bloom filter that stands in for tombstones which neither fit in memory nor can be covered by the purge watermark
 //! (`collection.rs`). It is a watermark for its keys alone. A deleted key therefore stays deleted, and a false positive
 //! loses an unsent write from before the outage was noticed.
+//!
+//! The filter is not replicated. A node that loads this one's data gets its watermark instead, for all keys.
 
 use crate::data::keyspace::Hash64;
 use crate::data::value::{Bloom, BloomHash, BloomOutline, BloomParameters};

@@ -371,7 +371,7 @@ impl Replica {
             }
             metadata.key_meta.remove(&hash);
             let data = state.has_data().then(|| ExpiredData::new(key, state));
-            let previous = previous.unwrap_or_default();
+            let previous = previous.unwrap_or_else(|| self.collector.stamp_of_unseen_data(stamps));
             return self.add_tombstone((db, slot), hash, (stamps, previous), data);
         };
         let value = Value::String(Text::from_bytes_detect_int(&text));

@@ -174,6 +174,19 @@ fn a_node_that_restarted_empty_refuses_none_of_the_old_data() {
 }
 
 #[test]
+fn a_node_that_restarted_keeps_the_effect_of_the_tombstones_that_it_loaded() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set old{n} v")));
+    let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
+    outage.cluster.now_ms += 10;
+    (0..1000).for_each(|n| drop(outage.cluster.run(0, &format!("del old{n}"))));
+    let tombstones = outage.cluster.take_changes(0);
+    outage.cluster.nodes[0] = Node::new(1);
+    outage.cluster.merge_into_node(1, 0, &tombstones);
+    assert_eq!(outage.churn(&[], 0), 0);
+    outage.heal_and_expect(&[("old0", None), ("old999", None)]);
+}
+
+#[test]
 fn without_a_quorum_the_newest_deletes_of_missing_keys_have_their_effect() {
     let mut outage = Outage::after(&["set old v"], &[]);
     outage.progress.lacks_quorum = true;

@@ -186,6 +186,9 @@ impl PeerSync {
         self.purge_watermark
             .update(|stamp| stamp.max(peer_watermark));
         if self.is_initial_sync_pending.replace(false) {
+            // The peer may have dropped further tombstones before this node fetched them.
+            self.purge_watermark
+                .update(|stamp| stamp.max(peer.purge_watermark.get()));
             self.loaded_until
                 .set(received_until.min(peer.compared_until.get()));
             tracing::info!(

@@ -53,6 +53,8 @@ pub struct CoreChanges {
     pub records: Vec<u8>,
     /// The timestamp up to which the core has purged tombstones.
     pub purge_watermark: Stamp,
+    /// The watermark of its filter of deleted keys, or zero.
+    pub filter_watermark: Stamp,
     /// With these records, the core has sent all its changes up to this timestamp. Zero if it has more.
     pub sent_until: Stamp,
     /// Its tombstones take too much memory to wait for the next regular comparison.
@@ -65,6 +67,7 @@ pub struct CoreChanges {
 struct CoreStatus {
     /// Its changes up to this timestamp were queued for the peers.
     queued_until: Stamp,
+    filter_watermark: Stamp,
     is_memory_full: bool,
 }
 
@@ -179,6 +182,7 @@ impl PeerSync {
         let mut status_by_core = self.status_by_core.borrow_mut();
         let status = status_by_core.entry(core).or_default();
         status.queued_until = status.queued_until.max(changes.sent_until);
+        status.filter_watermark = changes.filter_watermark;
         status.is_memory_full = changes.is_memory_full;
     }
 
@@ -268,11 +272,22 @@ impl PeerSync {
         peer.is_sending.set(false);
     }
 
-    fn build_header(&self, kind: u8) -> SyncHeader {
+    /// The timestamp up to which `peer` must treat this node's tombstones as purged, once it has all data of this node.
+    /// One that is loading never gets those that the filters stand in for.
+    fn purge_watermark_for(&self, peer: Option<&Peer>) -> Stamp {
+        let is_loading =
+            |peer: &Peer| peer.last_seen_ms.get() > 0 && peer.is_initial_sync_pending.get();
+        let status_by_core = self.status_by_core.borrow();
+        let filters = status_by_core.values().map(|core| core.filter_watermark);
+        let filters = filters.filter(|_| peer.is_some_and(is_loading));
+        filters.fold(self.purge_watermark.get(), Stamp::max)
+    }
+
+    fn build_header(&self, kind: u8, peer: Option<&Peer>) -> SyncHeader {
         SyncHeader {
             kind,
             now_ms: clock::system_ms(),
-            purge_watermark: self.purge_watermark.get(),
+            purge_watermark: self.purge_watermark_for(peer),
             is_initial_sync_pending: self.is_initial_sync_pending.get(),
             is_stopping: self.is_stopping(),
             is_memory_full: (self.status_by_core.borrow().values()).any(|core| core.is_memory_full),
@@ -282,7 +297,7 @@ impl PeerSync {
     /// Sends a request to a peer. Returns `None` if it fails or is rejected.
     pub(super) async fn call_peer(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
         let mut request = vec![PeerCall::EventualConsistencySync as u8];
-        self.build_header(kind).encode(&mut request);
+        self.build_header(kind, Some(peer)).encode(&mut request);
         request.extend_from_slice(payload);
         let response = self
             .transport
@@ -318,7 +333,7 @@ impl PeerSync {
             };
             let mut response = Vec::new();
             // A nonzero kind means that the request was rejected.
-            self.build_header(if served.is_some() { 0 } else { u8::MAX })
+            self.build_header(if served.is_some() { 0 } else { u8::MAX }, peer.as_deref())
                 .encode(&mut response);
             response.extend(served.unwrap_or_default());
             response.into()
