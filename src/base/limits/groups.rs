@@ -24,8 +24,11 @@ pub const FORWARD_RPCS_IN_FLIGHT_MAX: usize = 8;
 pub const FORWARD_REPLY_BYTES_SOFT: usize = if cfg!(feature = "sim") {
     64
 } else {
-    4 * 1024 * 1024
+    1024 * 1024
 };
+
+/// A response with this many bytes of replies to reads restarts the timeouts of the commands behind it.
+pub const FORWARD_LARGE_REPLY_BYTES: usize = 256 * 1024;
 
 /// The bytes of forwarded, unanswered commands above which a client connection is paused until replies arrive. The
 /// bound is per connection, so a group that is down holds up only the connections that use it.

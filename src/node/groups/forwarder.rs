@@ -773,8 +773,20 @@ impl Forwarder {
         if !retries.is_empty() {
             self.requeue(retries, map);
         }
+        if reads.are_large() {
+            self.restart_timeouts_behind_large_replies(group);
+        }
         self.schedule_poll();
         backoff_ms
+    }
+
+    /// Waiting for other clients' replies is no outage.
+    fn restart_timeouts_behind_large_replies(&mut self, group: u16) {
+        let now_ms = self.last_tick_ms;
+        for item in &mut self.queues.entry(group).or_default().items {
+            (item.queued_ms, item.is_overdue) = (item.queued_ms.max(now_ms), false);
+        }
+        self.restart_call_timeouts(group, now_ms);
     }
 
     /// Fails and removes the `locked` commands that have timed out, and holds the connections of the others.

@@ -457,3 +457,16 @@ fn calls_carry_as_many_reads_as_the_last_replies_leave_room_for() {
     harness.complete_call(ids[0], &["+a", "+a"]);
     assert_eq!(harness.take_call_sizes().1, [84]);
 }
+
+#[test]
+fn waiting_behind_large_replies_does_not_count_towards_the_timeout() {
+    let mut harness = Harness::new();
+    let large = "+".repeat(FORWARD_REPLY_BYTES_SOFT).leak();
+    (1..=2).for_each(|client| harness.push(client, 200, "a"));
+    let (ids, _) = harness.take_calls();
+    harness.advance_time(NO_QUORUM_TIMEOUT_MS - 1);
+    harness.complete_call(ids[0], &[large, "D"]);
+    let leader_of = |id| (harness.map.leader(id)).map(|one| (one.id, one.address.clone()));
+    let (calls, _) = (harness.forwarder).take_calls(&harness.map, leader_of, harness.now_ms);
+    assert_eq!(calls[0].since_ms, harness.now_ms);
+}

@@ -6,17 +6,31 @@
 
 use std::collections::HashSet;
 
-use crate::base::limits::FORWARD_REPLY_BYTES_SOFT;
+use crate::base::limits::{FORWARD_LARGE_REPLY_BYTES, FORWARD_REPLY_BYTES_SOFT};
 use crate::command::cross_group::{DEFERRED_REPLY, carries_part};
-use crate::command::{EXEC_ID, custom, mutation};
+use crate::command::{
+    EXEC_ID, Flags, by_id, custom, decode_queued_command, mutation, transaction_args,
+};
 use crate::shard::Caller;
 use crate::shard::connection_order::{ConnectionId, connection};
 
 /// Whether an encoded read may run twice. A script or a custom command may publish.
 pub fn is_repeatable(read: &[u8]) -> bool {
-    mutation::parse_header(read).is_some_and(|header| {
-        header.id != EXEC_ID && !carries_part(header.id) && !custom::may_return_any_error(header.id)
-    })
+    let check = || {
+        let header = mutation::parse_header(read)?;
+        if header.id != EXEC_ID && !carries_part(header.id) {
+            return Some(!custom::may_return_any_error(header.id));
+        }
+        let (mut spans, mut inner) = (Vec::new(), Vec::new());
+        let args = mutation::parse_args(read, header, &mut spans)?;
+        let mut queued = transaction_args(by_id(header.id)?, args)?.iter_from(2);
+        Some(queued.all(|command| {
+            decode_queued_command(command, &mut inner).is_some_and(|(spec, ..)| {
+                spec.flags.has(Flags::READONLY) && !custom::may_return_any_error(spec.id)
+            })
+        }))
+    };
+    check() == Some(true)
 }
 
 /// The replies to the reads of one call.
@@ -40,6 +54,11 @@ impl ReadReplies {
         self.count += 1;
         self.bytes += reply.len();
         !self.deferred.is_empty() && self.deferred.contains(&connection(caller))
+    }
+
+    /// Whether other commands may have waited for the transfer of these replies.
+    pub fn are_large(&self) -> bool {
+        self.bytes >= FORWARD_LARGE_REPLY_BYTES
     }
 
     /// The most reads in the next calls, if this one had any.
