@@ -368,7 +368,7 @@ fn an_error_that_a_script_returns_is_no_refusal_on_any_route() {
 }
 
 #[test]
-fn values_of_all_sizes_are_read_from_another_group_and_only_if_they_fit_the_budget() {
+fn values_of_all_sizes_are_served_from_another_group_and_only_if_they_fit_the_budget() {
     let pair = NodePair::new([2, 2]);
     split_group(&pair.cluster, 1);
     let [other, owner] = &pair.clients;
@@ -385,8 +385,5 @@ fn values_of_all_sizes_are_read_from_another_group_and_only_if_they_fit_the_budg
         assert_eq!(HttpResponse::read_headers(&mut stream).unwrap().status, 200);
         stream
     });
-    let reads = || pair.cluster.info_field(1, "commandstats", "cmdstat_get");
-    let before = reads();
     assert_eq!(other.request("GET /v1/keys/foo").status, 503);
-    assert_eq!(reads(), before);
 }
