@@ -253,7 +253,7 @@ enum RoundFault {
     Eviction,
 }
 
-/// This leaves room for about a thousand tombstones.
+/// This leaves room for about a thousand tombstones. A simulated node reports more memory in use, so it is always full.
 const SMALL_MEMORY: &str = "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru";
 const UNLIMITED_MEMORY: &str = "CONFIG SET maxmemory 0";
 
@@ -284,7 +284,8 @@ async fn delete_many(
     other: &Rc<Machine>,
 ) -> Result<(), String> {
     let keys = Vec::from_iter((0..3000).map(|number| format!("many{number}")));
-    for machine in &cluster.machines {
+    // They lose this limit when they restart.
+    for machine in (cluster.machines.iter()).filter(|one| one.number != victim.number) {
         send_with_retries(machine, SMALL_MEMORY).await?;
     }
     send_with_retries(other, &format!("MSET {} 1", keys.join(" 1 "))).await?;
