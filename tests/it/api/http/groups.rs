@@ -386,4 +386,9 @@ fn values_of_all_sizes_are_served_from_another_group_and_only_if_they_fit_the_bu
         stream
     });
     assert_eq!(other.request("GET /v1/keys/foo").status, 503);
+    // A conditional request learns the length first, so it is refused without a read.
+    let reads = || pair.cluster.info_field(1, "commandstats", "cmdstat_get");
+    let (before, conditional) = (reads(), other.with_header("If-None-Match", "\"1\""));
+    assert_eq!(conditional.request("GET /v1/keys/foo").status, 503);
+    assert_eq!(reads(), before);
 }
