@@ -150,8 +150,8 @@ pub enum Feature {
     NanReplies,
     /// A script cannot call `FLUSHALL` while there are eventual databases, which it would skip.
     CompleteFlushall,
-    /// The record of an eventual counter has the times of its increments.
-    CounterRuns,
+    /// The record of an eventual counter has the times of its increments, and nodes exchange filters of deleted keys.
+    EventualHistory,
 }
 
 impl Feature {
@@ -226,7 +226,7 @@ impl Feature {
             | Feature::EvictableMaps
             | Feature::NanReplies
             | Feature::CompleteFlushall
-            | Feature::CounterRuns
+            | Feature::EventualHistory
             | Feature::NestedCustomCommands
             | Feature::EventualCustomCommands
             | Feature::OpenKeyRanges => FIFTH,

@@ -294,6 +294,10 @@ async fn delete_many(
         rt::sleep(Duration::from_millis(20)).await;
     }
     isolate(cluster, victim.number);
+    // This write must survive, although it is older than the data of the dropped tombstones.
+    oracle.write_owned(victim, "alone", "SET # 1").await?;
+    sleep_past_clock_error().await;
+    send_with_retries(other, &format!("MSET {} 2", keys.join(" 2 "))).await?;
     send(other, &format!("DEL {}", keys.join(" "))).await?;
     (oracle.deleted_keys.borrow_mut()).extend(keys.into_iter().step_by(100));
     Ok(())

@@ -23,6 +23,8 @@
 //! Only a node with a quorum drops the last two kinds, because their stand-ins also refuse the other side's
 //! renewals of keys that have expired here. They cannot outnumber the keys that existed when the outage began.
 
+use std::sync::Arc;
+
 use crate::base::clock;
 use crate::base::limits::{
     DATABASES, EVENTUAL_CLOCK_ERROR_MS, EVENTUAL_GC_STEP_TOMBSTONES_MAX, EVENTUAL_SWEEP_STEP_KEYS,
@@ -38,9 +40,6 @@ use super::tombstones::{ExpiredData, Tombstone};
 
 /// While memory is short, the collector visits this many tombstones for each new one.
 const VISITS_PER_NEW_TOMBSTONE: usize = 4;
-
-/// The filter of deleted keys takes the budget divided by this.
-const FILTER_DIVISOR: usize = 4;
 
 /// What the other members are known to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -77,8 +76,8 @@ pub struct Collector {
     visits_due: usize,
     /// The newest tombstone that was dropped to meet the budget in this outage. Older ones are not fetched again.
     pub dropped_until: Stamp,
-    /// The keys of the doubtful tombstones that were dropped, until every member has compared its keys since.
-    pub deleted_keys: Option<DeletedKeys>,
+    /// The keys of the doubtful tombstones that this node has dropped, until every member has compared its keys since.
+    pub deleted_keys: Arc<DeletedKeys>,
     /// The tombstones that stay unless they exceed the budget: those that this pass has found so far, and those of the
     /// last pass.
     pinned: Pinned,
@@ -163,8 +162,8 @@ enum Verdict {
     Kept,
 }
 
-impl Default for Collector {
-    fn default() -> Collector {
+impl Collector {
+    pub fn new(deleted_keys: Arc<DeletedKeys>) -> Collector {
         Collector {
             progress: PeerProgress::default(),
             budget_bytes: EVENTUAL_TOMBSTONE_BYTES_MAX,
@@ -173,14 +172,12 @@ impl Default for Collector {
             cursor: (0, 0),
             visits_due: 0,
             dropped_until: Stamp::default(),
-            deleted_keys: None,
+            deleted_keys,
             pinned: Pinned::default(),
             last_pinned: Pinned::default(),
         }
     }
-}
 
-impl Collector {
     /// Whether memory could be freed if this node compared its keys with the reachable members ahead of time.
     pub fn needs_comparison(&self) -> bool {
         match self.progress.outage_start {
@@ -194,15 +191,6 @@ impl Collector {
         !self.is_memory_short && newest > self.progress.delivered_to_all
     }
 
-    pub fn filter_bytes(&self) -> usize {
-        self.deleted_keys.as_ref().map_or(0, DeletedKeys::bytes)
-    }
-
-    /// The watermark of the filter, or zero.
-    pub fn filter_watermark(&self) -> Stamp {
-        (self.deleted_keys.as_ref()).map_or(Stamp(0), DeletedKeys::watermark)
-    }
-
     /// The [`Tombstone::data_stamp`] for a peer's tombstone of data that this node lacks. A node that is loading may
     /// have had that data before its restart, and so may an unreachable member.
     pub fn stamp_of_unseen_data(&self, stamps: KeyStamps) -> Stamp {
@@ -211,13 +199,6 @@ impl Collector {
             (Stamp(0), outage_start) => stamps.newest_stamp.min(outage_start),
             _ => Stamp(0),
         }
-    }
-
-    /// The timestamp up to which this key's data may have lost its tombstone to the filter, or zero.
-    #[inline]
-    pub fn watermark_of(&self, db: u8, hash: Hash64) -> Stamp {
-        let filter = self.deleted_keys.as_ref();
-        (filter.filter(|keys| keys.contains(db, hash))).map_or(Stamp(0), DeletedKeys::watermark)
     }
 
     /// Decides whether a pinned tombstone, which dates from `end`, is dropped to meet the budget.
@@ -245,11 +226,16 @@ impl Collector {
 }
 
 impl Replica {
+    /// This replica's share of the filter of deleted keys.
+    pub(super) fn filter_bytes(&self) -> usize {
+        self.collector.deleted_keys.bytes() / self.shard_index_and_count.1
+    }
+
     /// Sets this replica's share of the tombstones' budget, and whether the node is close to `maxmemory`.
     pub fn set_tombstone_budget(&mut self, budget_bytes: usize, is_node_full: bool) {
         let all = self.metadata_by_db.iter();
         let bytes: usize = all.map(|metadata| metadata.tombstones.bytes()).sum();
-        let budget_bytes = budget_bytes - self.collector.filter_bytes().min(budget_bytes / 2);
+        let budget_bytes = budget_bytes - self.filter_bytes().min(budget_bytes / 2);
         self.collector.budget_bytes = budget_bytes;
         self.collector.excess_bytes = bytes.saturating_sub(budget_bytes);
         self.collector.is_memory_short = is_node_full || bytes > budget_bytes / 2;
@@ -263,10 +249,10 @@ impl Replica {
             }
             self.collector.dropped_until = Stamp::default();
         }
-        let is_compared = |keys: &mut DeletedKeys| keys.watermark() <= progress.compared_until;
-        if let Some(keys) = self.collector.deleted_keys.take_if(is_compared) {
-            self.purge_watermark = self.purge_watermark.max(keys.watermark());
-        }
+        let (collector, (_, shards)) = (&self.collector, self.shard_index_and_count);
+        let node_budget_bytes = collector.budget_bytes.saturating_mul(shards);
+        let released = (collector.deleted_keys).release(progress.compared_until, node_budget_bytes);
+        self.purge_watermark = self.purge_watermark.max(released);
         let tombstones = self.stats().tombstones;
         let collector = &mut self.collector;
         collector.progress = progress;
@@ -396,9 +382,7 @@ impl Replica {
                     removed.push(position);
                 }
                 Verdict::Filter => {
-                    let new = || DeletedKeys::new(self.collector.budget_bytes / FILTER_DIVISOR);
-                    let keys = self.collector.deleted_keys.get_or_insert_with(new);
-                    keys.insert(
+                    self.collector.deleted_keys.insert(
                         db as u8,
                         Hash64::from_sort_key(position),
                         tombstone.data_stamp,
@@ -461,7 +445,10 @@ impl Replica {
         match (stamps.has_expired(now_ms), is_exposed) {
             (true, false) if is_droppable => Verdict::Remove(covered),
             (true, false) => Verdict::Kept,
-            _ => self.collector.judge_pinned(tombstone, end),
+            _ => match self.collector.judge_pinned(tombstone, end) {
+                Verdict::Filter if !self.peers_read_history => Verdict::Pinned,
+                verdict => verdict,
+            },
         }
     }
 }

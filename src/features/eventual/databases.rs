@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::base::clock;
 use crate::base::config::Config;
@@ -21,6 +22,7 @@ use crate::rt::mesh::Outbox;
 use crate::rt::per_core::PerCore;
 use crate::shard::Shard;
 
+use super::deleted_keys::DeletedKeys;
 use super::host::Message;
 use super::model::Stamp;
 use super::replica::{Replica, ReplicaStats};
@@ -41,6 +43,7 @@ pub struct EventualState {
     pub(super) replica: Option<Box<Replica>>,
     /// The sync with other nodes. `None` except on the Raft core of a cluster.
     pub(super) sync: Option<Rc<PeerSync>>,
+    deleted_keys: Arc<DeletedKeys>,
     pub(super) status: SyncStatus,
     /// When the status last arrived, on the monotonic clock.
     status_received_ms: u64,
@@ -74,7 +77,11 @@ impl EventualState {
         layout: Layout,
         seed: u64,
         sync: Option<Rc<PeerSync>>,
+        deleted_keys: Arc<DeletedKeys>,
     ) -> EventualState {
+        if let Some(sync) = &sync {
+            sync.attach(deleted_keys.clone());
+        }
         EventualState {
             core,
             layout,
@@ -82,6 +89,7 @@ impl EventualState {
             database_mask: 0,
             replica: None,
             sync,
+            deleted_keys,
             status: SyncStatus::default(),
             status_received_ms: 0,
             outbox: PerCore::new(layout.cores),
@@ -116,7 +124,7 @@ impl EventualState {
             self.set_databases(databases, shard);
         }
         if let Some(replica) = &mut self.replica {
-            replica.may_send_runs = catalog.supports(Feature::CounterRuns);
+            replica.peers_read_history = catalog.supports(Feature::EventualHistory);
         }
     }
 
@@ -129,11 +137,15 @@ impl EventualState {
         if let Some(sync) = &self.sync {
             sync.set_enabled(self.is_enabled());
         }
+        if !self.is_enabled() {
+            self.deleted_keys.clear();
+        }
         let Some(shard) = shard.filter(|_| self.is_enabled()) else {
             self.replica = None;
             return;
         };
-        let new = || Replica::new((shard.id(), shard.shards()), self.seed).into();
+        let place = (shard.id(), shard.shards());
+        let new = || Replica::new(place, self.seed, self.deleted_keys.clone()).into();
         let replica = self.replica.get_or_insert_with(new);
         replica.set_databases(databases);
         replica.set_sync_status(true, Stamp::default(), Stamp::default());
@@ -325,8 +337,8 @@ mod tests {
         let mut catalog = Catalog::default();
         let change = CatalogChange::from_settings(&settings);
         catalog.apply_change(change).unwrap();
-        let [mut raft_core, mut late] =
-            [0, 1].map(|core| EventualState::new(core, Layout::new(2, false), 0, None));
+        let [mut raft_core, mut late] = [0, 1]
+            .map(|core| EventualState::new(core, Layout::new(2, false), 0, None, Arc::default()));
         raft_core.on_catalog_change(&catalog, None);
         raft_core.tick(false, &mut late);
         late.on_catalog_change(&catalog, None);

@@ -116,7 +116,6 @@ impl<H: Host> EventualRunner<'_, H> {
         let changed = CoreChanges {
             records,
             purge_watermark: replica.purge_watermark,
-            filter_watermark: replica.collector.filter_watermark(),
             sent_until: match has_more {
                 true => Stamp::default(),
                 false => self.state.round_start,

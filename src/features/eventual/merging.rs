@@ -198,7 +198,7 @@ impl Replica {
         let metadata = &self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         if let Some(entry) = table.find(hash, |_| true) {
-            return encode_entry(metadata, (db, hash), entry, self.may_send_runs, out);
+            return encode_entry(metadata, (db, hash), entry, self.peers_read_history, out);
         }
         if let Some(tombstone) = metadata.tombstone(hash) {
             let (subject, data) = match tombstone.data.as_deref() {
@@ -215,7 +215,7 @@ impl Replica {
                 subject,
                 tombstone.stamps,
                 data,
-                self.may_send_runs,
+                self.peers_read_history,
             );
         }
     }
@@ -324,7 +324,8 @@ impl Replica {
             Some(entry) => metadata.state_of(hash, entry),
             None => tombstone.map(Tombstone::state).unwrap_or_default(),
         };
-        let watermark = (self.purge_watermark).max(self.collector.watermark_of(db, hash));
+        let watermark =
+            (self.purge_watermark).max(self.collector.deleted_keys.watermark_of(db, hash));
         let knowledge = Knowledge {
             now_ms,
             floor: metadata.floor,

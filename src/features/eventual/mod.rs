@@ -11,7 +11,7 @@
 //! | `routing.rs`, `maintenance.rs` | routing of client commands to cores; background work |
 //! | `model/` | the CRDT of one key |
 //! | `replica.rs`, `metadata.rs`, `merging.rs` | how a replica stores, changes and merges those states |
-//! | `gc.rs`, `tombstones.rs`, `collection.rs` | expiry and eviction; tombstones and their collection |
+//! | `gc.rs`, `tombstones.rs`, `collection.rs`, `deleted_keys.rs` | expiry and eviction; tombstones and their collection |
 //! | `sync/` | the protocol between nodes |
 //!
 //! Invariants
@@ -43,6 +43,7 @@ mod tests;
 mod tombstones;
 
 pub use databases::{EventualRunner, EventualState, plan_config_change};
+pub use deleted_keys::DeletedKeys;
 pub use host::{Host, Message, ReplicaRequest, ReplicaResponse, ResponseJoin};
 pub use replica::ReplicaStats;
 pub use routing::{

@@ -129,13 +129,38 @@ fn keys_from_the_start_of_an_outage_stay_deleted_without_their_tombstones() {
     expected.extend([("late0", None), ("late1", Some("again"))]);
     expected.extend([("unsent", Some("v")), ("hits", Some("1"))]);
     let mut node = outage.heal_and_expect(&expected);
-    assert!(node.replicas[0].collector.filter_bytes() > 0);
+    assert!(node.replicas[0].filter_bytes() > 0);
     let progress = PeerProgress {
         compared_until: node.compared_until(1),
         ..PeerProgress::default()
     };
     node.replicas[0].set_peer_progress(progress);
-    assert_eq!(node.replicas[0].collector.filter_bytes(), 0);
+    assert_eq!(node.replicas[0].filter_bytes(), 0);
+}
+
+#[test]
+fn a_node_that_loads_the_filter_refuses_only_the_deleted_keys() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set late{n} v")));
+    let mut outage = Outage::after(&[], &Vec::from_iter(sets.iter().map(String::as_str)));
+    outage.cluster.now_ms -= 60;
+    outage.cluster.run(1, "set unsent v");
+    outage.cluster.now_ms += 60;
+    assert_eq!(outage.churn(&["del late#"], 1000), 0);
+    let source = std::mem::replace(&mut outage.cluster.nodes[0], Node::new(3));
+    let [loaded, source] = [&outage.cluster.nodes[0], &source].map(|node| &node.replicas[0]);
+    (loaded.collector.deleted_keys).merge_all(&source.collector.deleted_keys);
+    let gone = Vec::from_iter((0..1000).map(|n| format!("late{n}")));
+    let mut expected = Vec::from_iter(gone.iter().map(|key| (key.as_str(), None)));
+    expected.push(("unsent", Some("v")));
+    outage.heal_and_expect(&expected);
+}
+
+#[test]
+fn no_filter_is_made_while_a_member_cannot_load_it() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set late{n} v")));
+    let mut outage = Outage::after(&[], &Vec::from_iter(sets.iter().map(String::as_str)));
+    outage.cluster.nodes[0].replicas[0].peers_read_history = false;
+    assert_eq!(outage.churn(&["del late#"], 1000), 1000);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::Stamp;
 use super::collection::Collector;
+use super::deleted_keys::DeletedKeys;
 use super::metadata::{Counter, DatabaseMetadata, KeyMeta};
 use super::model::{CounterContribution, CrdtState, KeyStamps, Run};
 use super::tombstones::{ExpiredData, Tombstones};
@@ -53,8 +54,8 @@ pub struct Replica {
     pub(super) cluster_purge_watermark: Stamp,
     /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
-    /// Whether every member reads the runs of a counter contribution.
-    pub(super) may_send_runs: bool,
+    /// Whether every member reads the runs of a counter contribution, and the filter of deleted keys.
+    pub(super) peers_read_history: bool,
     pub(super) collector: Collector,
     /// A floor has risen since the floors were last pushed.
     pub(super) has_new_floor: bool,
@@ -285,7 +286,11 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
 impl Replica {
     /// Creates an empty replica. `shard_index_and_count` is the shard's index and the shard count. `seed` is the hash
     /// seed, which determines the scan order and is the same on all nodes.
-    pub fn new(shard_index_and_count: (usize, usize), seed: u64) -> Replica {
+    pub fn new(
+        shard_index_and_count: (usize, usize),
+        seed: u64,
+        deleted_keys: Arc<DeletedKeys>,
+    ) -> Replica {
         Replica {
             keyspace: Keyspace::new(seed),
             metadata_by_db: (0..DATABASES)
@@ -298,8 +303,8 @@ impl Replica {
             purge_watermark: Stamp::default(),
             cluster_purge_watermark: Stamp::default(),
             has_peers: false,
-            may_send_runs: false,
-            collector: Collector::default(),
+            peers_read_history: false,
+            collector: Collector::new(deleted_keys),
             has_new_floor: false,
             unsent_keys: Vec::new(),
             database_mask: 0,
@@ -317,7 +322,7 @@ impl Replica {
     /// The key count, tombstone count and memory use. O(databases).
     pub fn stats(&self) -> ReplicaStats {
         let mut stats = ReplicaStats {
-            bytes: self.collector.filter_bytes(),
+            bytes: self.filter_bytes(),
             ..ReplicaStats::default()
         };
         for (database, metadata) in self.keyspace.databases().zip(&self.metadata_by_db) {
@@ -357,7 +362,7 @@ impl Replica {
                 metadata.dirty_keys.clear();
                 metadata.tombstones = Tombstones::default();
             }
-            self.collector.deleted_keys = None;
+            self.collector.deleted_keys.clear();
         }
         if has_peers && !self.has_peers {
             // A node without peers keeps no tombstones, so all its earlier deletes count as purged.

@@ -33,10 +33,11 @@ struct Node {
 
 impl Node {
     fn new(shards: usize) -> Node {
+        let deleted_keys = std::sync::Arc::<DeletedKeys>::default();
         let replica = |shard| {
-            let mut replica = Replica::new((shard, shards), 7);
+            let mut replica = Replica::new((shard, shards), 7, deleted_keys.clone());
             replica.set_databases(1);
-            replica.may_send_runs = true;
+            replica.peers_read_history = true;
             replica.set_sync_status(true, Stamp::default(), Stamp::default());
             replica
         };
@@ -625,10 +626,10 @@ fn a_replaced_key_keeps_its_tombstone_during_an_outage() {
 }
 
 /// Node 1 has all increments of node 0, and neither has the write of node 2 that lies between them.
-fn increments_around(write: &str, may_send_runs: bool) -> TestCluster {
+fn increments_around(write: &str, peers_read_history: bool) -> TestCluster {
     let mut cluster = TestCluster::new(&[1, 1, 1]);
     for node in &mut cluster.nodes {
-        node.replicas[0].may_send_runs = may_send_runs;
+        node.replicas[0].peers_read_history = peers_read_history;
     }
     let lines = ["incr n", "incrby n 2", write, "incrby n 4", "incrby n 8"];
     for (node, line) in [0, 0, 2, 0, 0].into_iter().zip(lines) {

@@ -28,7 +28,7 @@ pub struct CounterContribution {
     pub increment_count: u64,
     /// The sum of all runs.
     pub increment_sum: i64,
-    /// The runs after the first, oldest first. Records omit them before `Feature::CounterRuns`.
+    /// The runs after the first, oldest first. Records omit them before `Feature::EventualHistory`.
     pub later_runs: Vec<Run>,
 }
 

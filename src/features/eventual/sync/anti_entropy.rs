@@ -15,11 +15,12 @@ use crate::base::limits::{
 };
 use crate::base::payload::Payload;
 use crate::data::keyspace::ScanOrderRange;
+use crate::features::eventual::deleted_keys::PIECES;
 use crate::features::eventual::{KeySummary, Stamp, SyncRequest, decode_summaries};
 use crate::rt;
 
 use super::exchange::{
-    COMPARE_DONE_REQUEST, COMPARE_REQUEST, FETCH_REQUEST, MERGE_REQUEST, PeerSync,
+    COMPARE_DONE_REQUEST, COMPARE_REQUEST, FETCH_REQUEST, FILTER_REQUEST, MERGE_REQUEST, PeerSync,
     put_scan_position,
 };
 use super::peer::{Peer, read_optional_stamp};
@@ -136,8 +137,8 @@ impl PeerSync {
         });
     }
 
-    /// Compares all keys with a peer and exchanges those that differ. Unless `is_urgent`, it pauses between slices.
-    /// Returns `None` if the comparison did not complete.
+    /// Compares all keys with a peer and exchanges those that differ. `is_urgent` says that one of the two may have
+    /// missed records; otherwise it pauses between slices. Returns `None` if the comparison did not complete.
     pub(super) async fn compare_all_keys(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
         let (started_ms, theirs) = (clock::monotonic_ms(), peer.purge_watermark.get());
         let since = self.purge_watermark.get().max(theirs);
@@ -163,6 +164,9 @@ impl PeerSync {
             };
             self.throttle(pause_ms, bytes).await;
         }
+        if is_urgent && (self.has_filter() || peer.has_filter.get()) {
+            self.exchange_filters(peer, started_ms).await?;
+        }
         let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
         let request = [elapsed_ms, self.received_until().0].map(u64::to_le_bytes);
         let response = (self.call_peer(peer, COMPARE_DONE_REQUEST, request.as_flattened())).await?;
@@ -172,6 +176,37 @@ impl PeerSync {
             (theirs, read_optional_stamp(&response)),
         );
         Some(())
+    }
+
+    /// Merges the two nodes' filters of deleted keys, which stand in for tombstones that the comparison since
+    /// `started_ms` has not found.
+    async fn exchange_filters(&self, peer: &Peer, started_ms: u64) -> Option<()> {
+        for piece in 0..PIECES {
+            let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
+            let mut request = [&elapsed_ms.to_le_bytes()[..], &[piece]].concat();
+            self.deleted_keys().encode_piece(piece, &mut request);
+            let response = self.call_peer(peer, FILTER_REQUEST, &request).await?;
+            self.deleted_keys().merge_piece(piece, &response)?;
+            self.throttle(0, request.len().max(response.len())).await;
+        }
+        Some(())
+    }
+
+    /// Serves `FILTER_REQUEST`.
+    pub(super) fn serve_filter(&self, mut request: &[u8]) -> Option<Vec<u8>> {
+        let (elapsed_ms, piece) = (request.read_u64()?, request.read_u8()?);
+        if piece >= PIECES || self.has_restarted_within(elapsed_ms) {
+            return None;
+        }
+        let mut response = Vec::new();
+        self.deleted_keys().encode_piece(piece, &mut response);
+        self.deleted_keys().merge_piece(piece, request)?;
+        Some(response)
+    }
+
+    /// Whether this node has lost its data during a comparison that has taken `elapsed_ms` so far.
+    fn has_restarted_within(&self, elapsed_ms: u64) -> bool {
+        elapsed_ms > clock::monotonic_ms().saturating_sub(self.initial_sync_start_ms.get())
     }
 
     /// Called when either node has completed a comparison that took `elapsed_ms`. This node now has all of the peer's
@@ -267,9 +302,7 @@ impl PeerSync {
         mut request: &[u8],
     ) -> Option<Vec<u8>> {
         let elapsed_ms = request.read_u64()?;
-        let running_ms = clock::monotonic_ms().saturating_sub(self.initial_sync_start_ms.get());
-        // Otherwise this node has restarted during the comparison.
-        match peer.filter(|_| elapsed_ms <= running_ms) {
+        match peer.filter(|_| !self.has_restarted_within(elapsed_ms)) {
             Some(peer)
                 if self.is_initial_sync_pending.get() && !peer.is_initial_sync_pending.get() =>
             {

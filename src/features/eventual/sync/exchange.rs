@@ -1,9 +1,10 @@
 //! This node's side of the synchronization of eventually consistent databases. It pushes changed keys to peers,
 //! and decides when the initial sync (fetching the existing data from a peer) is complete.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -15,7 +16,7 @@ use crate::base::limits::{
     EVENTUAL_FINAL_SYNC_STALL_MS, EVENTUAL_HEARTBEAT_MS, EVENTUAL_INITIAL_SYNC_TIMEOUT_MS,
     EVENTUAL_REMOVED_PEER_MS,
 };
-use crate::features::eventual::{PeerProgress, Stamp, SyncRequest};
+use crate::features::eventual::{DeletedKeys, PeerProgress, Stamp, SyncRequest};
 use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, Parker};
 
@@ -27,6 +28,7 @@ pub(super) const MERGE_REQUEST: u8 = 1;
 pub(super) const COMPARE_REQUEST: u8 = 2;
 pub(super) const FETCH_REQUEST: u8 = 3;
 pub(super) const COMPARE_DONE_REQUEST: u8 = 4;
+pub(super) const FILTER_REQUEST: u8 = 5;
 
 /// Requests to forward to every core of this node, each with the sender that receives all the cores' responses.
 pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
@@ -53,8 +55,6 @@ pub struct CoreChanges {
     pub records: Vec<u8>,
     /// The timestamp up to which the core has purged tombstones.
     pub purge_watermark: Stamp,
-    /// The watermark of its filter of deleted keys, or zero.
-    pub filter_watermark: Stamp,
     /// With these records, the core has sent all its changes up to this timestamp. Zero if it has more.
     pub sent_until: Stamp,
     /// Its tombstones take too much memory to wait for the next regular comparison.
@@ -67,7 +67,6 @@ pub struct CoreChanges {
 struct CoreStatus {
     /// Its changes up to this timestamp were queued for the peers.
     queued_until: Stamp,
-    filter_watermark: Stamp,
     is_memory_full: bool,
 }
 
@@ -95,6 +94,7 @@ pub struct PeerSync {
     pub(super) final_sync: Cell<FinalSync>,
     pub(super) is_comparing: Cell<bool>,
     pub(super) purge_watermark: Cell<Stamp>,
+    deleted_keys: OnceCell<Arc<DeletedKeys>>,
     status_by_core: RefCell<BTreeMap<usize, CoreStatus>>,
 }
 
@@ -117,8 +117,22 @@ impl PeerSync {
             is_initial_sync_pending: Cell::new(true),
             is_comparing: Cell::new(false),
             purge_watermark: Cell::default(),
+            deleted_keys: OnceCell::new(),
             status_by_core: RefCell::default(),
         }
+    }
+
+    pub fn attach(&self, deleted_keys: Arc<DeletedKeys>) {
+        self.deleted_keys.get_or_init(|| deleted_keys);
+    }
+
+    pub(super) fn deleted_keys(&self) -> &DeletedKeys {
+        let attached = self.deleted_keys.get();
+        attached.expect("the core that has enabled the sync has attached it")
+    }
+
+    pub(super) fn has_filter(&self) -> bool {
+        (self.deleted_keys.get()).is_some_and(|filter| filter.bytes() > 0)
     }
 
     /// Sets whether any database is eventually consistent. Changing the value restarts the initial sync.
@@ -182,7 +196,6 @@ impl PeerSync {
         let mut status_by_core = self.status_by_core.borrow_mut();
         let status = status_by_core.entry(core).or_default();
         status.queued_until = status.queued_until.max(changes.sent_until);
-        status.filter_watermark = changes.filter_watermark;
         status.is_memory_full = changes.is_memory_full;
     }
 
@@ -272,22 +285,12 @@ impl PeerSync {
         peer.is_sending.set(false);
     }
 
-    /// The timestamp up to which `peer` must treat this node's tombstones as purged, once it has all data of this node.
-    /// One that is loading never gets those that the filters stand in for.
-    fn purge_watermark_for(&self, peer: Option<&Peer>) -> Stamp {
-        let is_loading =
-            |peer: &Peer| peer.last_seen_ms.get() > 0 && peer.is_initial_sync_pending.get();
-        let status_by_core = self.status_by_core.borrow();
-        let filters = status_by_core.values().map(|core| core.filter_watermark);
-        let filters = filters.filter(|_| peer.is_some_and(is_loading));
-        filters.fold(self.purge_watermark.get(), Stamp::max)
-    }
-
-    fn build_header(&self, kind: u8, peer: Option<&Peer>) -> SyncHeader {
+    fn build_header(&self, kind: u8) -> SyncHeader {
         SyncHeader {
             kind,
             now_ms: clock::system_ms(),
-            purge_watermark: self.purge_watermark_for(peer),
+            purge_watermark: self.purge_watermark.get(),
+            has_filter: self.has_filter(),
             is_initial_sync_pending: self.is_initial_sync_pending.get(),
             is_stopping: self.is_stopping(),
             is_memory_full: (self.status_by_core.borrow().values()).any(|core| core.is_memory_full),
@@ -297,7 +300,7 @@ impl PeerSync {
     /// Sends a request to a peer. Returns `None` if it fails or is rejected.
     pub(super) async fn call_peer(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
         let mut request = vec![PeerCall::EventualConsistencySync as u8];
-        self.build_header(kind, Some(peer)).encode(&mut request);
+        self.build_header(kind).encode(&mut request);
         request.extend_from_slice(payload);
         let response = self
             .transport
@@ -329,11 +332,12 @@ impl PeerSync {
                 Some(FETCH_REQUEST) => { self.query_cores(SyncRequest::FetchRecords(call)).await }
                     .map(|all| all.concat()),
                 Some(COMPARE_DONE_REQUEST) => self.serve_compare_done(peer.as_deref(), &call),
+                Some(FILTER_REQUEST) => self.serve_filter(&call),
                 _ => None,
             };
             let mut response = Vec::new();
             // A nonzero kind means that the request was rejected.
-            self.build_header(if served.is_some() { 0 } else { u8::MAX }, peer.as_deref())
+            self.build_header(if served.is_some() { 0 } else { u8::MAX })
                 .encode(&mut response);
             response.extend(served.unwrap_or_default());
             response.into()

@@ -82,7 +82,7 @@ impl PeerSync {
             if has_successor && peer.is_initial_sync_pending.get() {
                 break;
             }
-            has_successor |= peer.is_complete() || {
+            has_successor |= peer.is_complete() && !self.has_filter() || {
                 tracing::info!("eventual databases: sending node {} what it lacks", peer.id);
                 self.compare_all_keys(peer, true).await.is_some()
             };

@@ -2,8 +2,8 @@
 //! pushed to every member, and anti-entropy repairs whatever a member has missed.
 //!
 //! A request starts with its kind (1 byte), the sender's clock (Unix ms, u64), the timestamp up to which the sender has
-//! purged tombstones (u64), and a flags byte (bit 0: initial sync pending, bit 1: out of memory, bit 2: stopping). A response has the
-//! same header, with kind 0.
+//! purged tombstones (u64), and a flags byte (bit 0: initial sync pending, bit 1: out of memory, bit 2: stopping,
+//! bit 3: has a filter of deleted keys). A response has the same header, with kind 0.
 //!
 //! Anti-entropy compares one *slice* at a time: a range of scan positions, which are key hashes. It ignores tombstones
 //! up to the timestamp `since`, because one of the two nodes may have purged them.
@@ -14,9 +14,10 @@
 //! | 2 compare | slice, `since`, digest (u64 each) | 0 if the digests match, else 1 and [summaries](decode_summaries) |
 //! | 3 fetch | the databases and scan positions of keys, see [`SyncRequest::FetchRecords`] | their records |
 //! | 4 compare done | duration of the full comparison in ms, and the timestamp up to which the sender has all members' changes (u64 each) | that timestamp of the responder |
+//! | 5 filter | duration of the comparison so far in ms (u64), the number of a piece (1 byte), the watermark of the filter of deleted keys (u64), and the bits of that piece | the responder's watermark and bits |
 //!
-//! Releases before cluster version 5 neither send nor read the timestamps of kinds 1 and 4. An empty merge request is a
-//! heartbeat.
+//! Releases before cluster version 5 neither send nor read the timestamps of kinds 1 and 4, and no node has a
+//! filter until then. An empty merge request is a heartbeat.
 //!
 //! Invariants
 //! - Each peer's send queue is bounded. Records that do not fit are dropped, and anti-entropy repairs the loss once the

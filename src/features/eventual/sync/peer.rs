@@ -27,6 +27,8 @@ pub struct SyncHeader {
     /// The sender is out of memory and can evict nothing.
     pub is_memory_full: bool,
     pub is_stopping: bool,
+    /// The sender has a filter of deleted keys.
+    pub has_filter: bool,
 }
 
 impl SyncHeader {
@@ -38,9 +40,10 @@ impl SyncHeader {
             self.is_initial_sync_pending,
             self.is_memory_full,
             self.is_stopping,
+            self.has_filter,
         ]
         .map(u8::from);
-        out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
+        out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2 | flags[3] << 3);
     }
 
     /// Consumes a header from the front of `bytes`.
@@ -55,6 +58,7 @@ impl SyncHeader {
             is_initial_sync_pending: flags & 1 != 0,
             is_memory_full: flags & 2 != 0,
             is_stopping: flags & 4 != 0,
+            has_filter: flags & 8 != 0,
         })
     }
 }
@@ -103,6 +107,7 @@ pub struct Peer {
     pub is_initial_sync_pending: Cell<bool>,
     pub is_memory_full: Cell<bool>,
     pub is_stopping: Cell<bool>,
+    pub has_filter: Cell<bool>,
     /// The start time of the last completed anti-entropy comparison with the peer.
     pub last_comparison_start_ms: Cell<u64>,
     pub last_comparison_attempt_ms: Cell<u64>,
@@ -133,6 +138,7 @@ impl Peer {
             is_initial_sync_pending: Cell::new(true),
             is_memory_full: Cell::new(false),
             is_stopping: Cell::new(false),
+            has_filter: Cell::new(false),
             last_comparison_start_ms: Cell::new(0),
             last_comparison_attempt_ms: Cell::new(0),
         }
@@ -151,6 +157,7 @@ impl Peer {
         }
         self.is_memory_full.set(header.is_memory_full);
         self.is_stopping.set(header.is_stopping);
+        self.has_filter.set(header.has_filter);
     }
 
     /// Records a comparison of all keys that has just ended.
