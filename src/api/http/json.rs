@@ -20,10 +20,9 @@ use serde_json::{Value, json};
 use crate::base::limits::REPLY_DEPTH_MAX;
 use crate::net::resp::{Token, format_double, parse_int, parse_reply_double, reply_len};
 
-const BASE64_KEY: &str = "base64";
+use super::escape::{is_plain_ascii, needs_escapes, push_escaped};
 
-/// The escaper reserves six times the size of its input, so it gets a long text in steps.
-const ESCAPE_STEP_BYTES: usize = 4096;
+const BASE64_KEY: &str = "base64";
 
 static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 
@@ -54,33 +53,16 @@ impl JsonText {
     /// `push_unchanged` is called between the quotation marks if `bytes` is text that needs no escapes.
     #[inline]
     fn push_string(&mut self, bytes: &[u8], push_unchanged: impl FnOnce(&mut JsonText)) {
-        let needs_escape = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
-        if has_any(bytes, |byte| needs_escape(byte) | !byte.is_ascii()) {
-            match str::from_utf8(bytes) {
+        if !is_plain_ascii(bytes) {
+            match simdutf8::compat::from_utf8(bytes) {
                 Err(_) => return self.push_binary(bytes),
-                Ok(text) if has_any(bytes, needs_escape) => return self.push_escaped(text),
+                Ok(text) if needs_escapes(text) => return push_escaped(&mut self.bytes, text),
                 Ok(_) => {}
             }
         }
         self.bytes.push(b'"');
         push_unchanged(self);
         self.bytes.push(b'"');
-    }
-
-    fn push_escaped(&mut self, mut text: &str) {
-        let (out, worst) = (&mut self.bytes, 6 * text.len().min(ESCAPE_STEP_BYTES));
-        out.reserve(text.len() + text.len() / 4 + worst);
-        out.push(b'"');
-        while !text.is_empty() {
-            let (step, rest) = text.split_at(text.floor_char_boundary(ESCAPE_STEP_BYTES));
-            // Each step comes with its own quotation marks. The first takes the place of the last byte for a moment.
-            let (last, at) = (out.pop().expect("the string has begun"), out.len());
-            json_escape_simd::escape_into(step, out);
-            out[at] = last;
-            out.pop();
-            text = rest;
-        }
-        out.push(b'"');
     }
 
     fn push_binary(&mut self, bytes: &[u8]) {
@@ -92,9 +74,12 @@ impl JsonText {
                 .into_iter()
                 .flat_map(str::bytes),
         );
-        let start = out.len();
-        out.resize(start + length, 0);
-        (BASE64.encode_slice(bytes, &mut out[start..])).expect("the length is exact");
+        // In steps, so that the zeros are still in the cache when they are overwritten.
+        for step in bytes.chunks(3 * 1024) {
+            let start = out.len();
+            out.resize(start + step.len().div_ceil(3) * 4, 0);
+            (BASE64.encode_slice(step, &mut out[start..])).expect("the length is exact");
+        }
         out.extend_from_slice(b"\"}");
     }
 
@@ -109,17 +94,6 @@ impl JsonText {
         parts.push(rest);
         parts
     }
-}
-
-/// Like [`Iterator::any`], but vectorized, since it has no early exit within a chunk.
-#[inline]
-fn has_any(bytes: &[u8], is_wanted: impl Fn(u8) -> bool) -> bool {
-    let find = |chunk: &[u8]| {
-        chunk
-            .iter()
-            .fold(0, |found, byte| found | u8::from(is_wanted(*byte)))
-    };
-    bytes.chunks(1024).any(|chunk| find(chunk) != 0)
 }
 
 /// Takes the first RESP3 reply off `rest`, and appends it as JSON. `None` if it is malformed or nested too deeply.
@@ -236,16 +210,6 @@ mod tests {
             let mut out = JsonText::default();
             assert_eq!(write_reply(&mut out, &mut reply), Some(()));
             assert_eq!(parsed(out), expected);
-        }
-    }
-
-    #[test]
-    fn a_long_text_is_escaped_across_the_steps() {
-        for padding in 0..9 {
-            let text = "x".repeat(padding) + &"\"\u{1f600}\\\n\u{1}a".repeat(ESCAPE_STEP_BYTES);
-            let mut out = JsonText::default();
-            out.push_bytes(text.as_bytes());
-            assert_eq!(parsed(out), text);
         }
     }
 

@@ -38,6 +38,7 @@ mod connection_commands;
 mod connections;
 mod console;
 mod embedded;
+mod escape;
 mod health;
 mod idempotency;
 mod json;
