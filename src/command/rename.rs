@@ -150,6 +150,7 @@ impl<'a> Renames<'a> {
         let all = CLIENT_COMMANDS.iter().copied();
         all.filter(move |spec| {
             !self.is_hidden(spec)
+                && shadow_of(spec).is_none_or(|custom| self.is_hidden(custom))
                 && !self
                     .iter()
                     .any(|(id, name)| id == spec.id && name.is_empty())
@@ -164,11 +165,17 @@ impl<'a> Renames<'a> {
     }
 }
 
+/// The custom command that has taken the name of a built-in one.
+fn shadow_of(spec: &Spec) -> Option<&'static Spec> {
+    super::custom::specs().find(|custom| !spec.is_custom() && custom.name == spec.name)
+}
+
 fn encode(names: &CommandNames) -> Vec<u8> {
     let names_by_id: HashMap<u16, &str> =
         HashMap::from_iter(names.iter().map(|(name, spec)| (spec.id, &name[..])));
     let mut bytes = Vec::new();
-    for spec in CLIENT_COMMANDS.iter() {
+    // A shadowed command is not disabled: scripts call it until the custom one is deployed.
+    for spec in (CLIENT_COMMANDS.iter()).filter(|spec| shadow_of(spec).is_none()) {
         let name = names_by_id.get(&spec.id).copied().unwrap_or_default();
         if name != spec.name {
             bytes.extend(spec.id.to_le_bytes());

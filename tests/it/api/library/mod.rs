@@ -6,6 +6,7 @@ mod conveniences;
 mod deployment;
 mod lifecycle;
 mod maps;
+mod registration;
 mod states;
 
 use std::path::Path;
