@@ -96,7 +96,7 @@ fn readme_install_arguments(url: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "for --long: it builds the crate three times"]
+#[ignore = "for --long: it builds the crate four times"]
 fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
     let build_dir = BuildDir::new();
     // This installs the last commit, not the working tree.
@@ -111,10 +111,13 @@ fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
 
     fs::create_dir_all(build_dir.join("dependent/src")).unwrap();
     fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT_MAIN).unwrap();
-    let manifest = format!(
-        "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\nquorate = {{ path = '../{name}' }}\n"
-    );
-    fs::write(build_dir.join("dependent/Cargo.toml"), manifest).unwrap();
-    let output = build_dir.cargo(&["run", "--manifest-path=dependent/Cargo.toml"]);
-    assert_eq!(output, "Some(\"hello\")\n");
+    for features in ["", ", default-features = false"] {
+        let manifest = format!(
+            "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\n\
+             quorate = {{ path = '../{name}'{features} }}\n"
+        );
+        fs::write(build_dir.join("dependent/Cargo.toml"), manifest).unwrap();
+        let output = build_dir.cargo(&["run", "--manifest-path=dependent/Cargo.toml"]);
+        assert_eq!(output, "Some(\"hello\")\n");
+    }
 }
