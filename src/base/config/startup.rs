@@ -149,6 +149,7 @@ impl Config {
         }
         let config = reader.finish()?;
         config.check_cluster_settings().map_err(Fatal::Setup)?;
+        config.check_buckets().map_err(Fatal::Setup)?;
         Ok(config)
     }
 
@@ -177,6 +178,7 @@ impl Config {
         }
         let config = reader.finish()?;
         config.check_cluster_settings().map_err(Fatal::Setup)?;
+        config.check_buckets().map_err(Fatal::Setup)?;
         Ok(match line.is_recovery {
             false => Startup::Run(config),
             true => Startup::Recover {

@@ -167,6 +167,20 @@ impl Config {
         }
     }
 
+    /// A build without the feature `s3` could never write to a bucket.
+    pub(super) fn check_buckets(&self) -> Result<(), String> {
+        let is_bucket = |name: &Name| self.text_value(*name).starts_with("s3://");
+        match [Name::BackupDir, Name::ArchiveDir]
+            .into_iter()
+            .find(is_bucket)
+        {
+            Some(name) if !cfg!(feature = "s3") => Err(format!(
+                "{name} names a bucket, which needs the cargo feature `s3`"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// `None` without `archive-dir`.
     pub fn archive_plan(&self) -> Option<ArchivePlan> {
         let duration_ms = |name| match self.value(name) {

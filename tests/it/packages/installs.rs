@@ -14,6 +14,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = quorate::Node::builder().dir("data").start()?;
     node.execute(["SET", "greeting", "hello"]).wait()?;
     println!("{:?}", node.execute(["GET", "greeting"]).wait()?.as_str());
+    let with_bucket = quorate::Node::builder().dir("other").setting("backup-dir", "s3://bucket");
+    if std::env::args().any(|word| word == "without-s3") {
+        assert!(with_bucket.start().unwrap_err().to_string().contains("feature `s3`"));
+    }
     Ok(node.stop().wait()?)
 }
 "#;
@@ -111,13 +115,13 @@ fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
 
     fs::create_dir_all(build_dir.join("dependent/src")).unwrap();
     fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT_MAIN).unwrap();
-    for features in ["", ", default-features = false"] {
+    for (features, word) in [("", "whole"), (", default-features = false", "without-s3")] {
         let manifest = format!(
             "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\n\
              quorate = {{ path = '../{name}'{features} }}\n"
         );
         fs::write(build_dir.join("dependent/Cargo.toml"), manifest).unwrap();
-        let output = build_dir.cargo(&["run", "--manifest-path=dependent/Cargo.toml"]);
+        let output = build_dir.cargo(&["run", "--manifest-path=dependent/Cargo.toml", word]);
         assert_eq!(output, "Some(\"hello\")\n");
     }
 }
