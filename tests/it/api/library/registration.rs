@@ -61,27 +61,27 @@ fn scripts_call_a_shadowed_built_in_command_until_every_member_has_the_custom_on
         let custom = Command::write("msetex", |_, _| Ok(Reply::Int(-7)));
         custom.args(3).keys(2, 2).register().unwrap();
         let (folder, address) = (tempfile::tempdir().unwrap(), free_address());
-        let first = builder(folder.path(), 3).address(&address);
-        let node = start(first.peers([&address]));
-        let knows_reads = || {
+        let script = "return redis.call('msetex', 1, KEYS[1], 'built in')";
+        let call = |node: &Node| node.execute(["EVAL", script, "1", "a"]).wait();
+        let knows_reads = |node: &Node| {
             let script = "return redis.call('notes', KEYS[1])";
             node.execute(["EVAL_RO", script, "1", "a"]).wait().is_ok()
         };
-        eventually("the commands are deployed", knows_reads);
-        let script = "return redis.call('msetex', 1, KEYS[1], 'built in')";
-        let call = || node.execute(["EVAL", script, "1", "a"]).wait();
-        assert_eq!(call(), Ok(Reply::Int(-7)));
-        let names: Vec<String> = run(&node, "COMMAND LIST").decode().unwrap();
+        let alone = start(builder(&folder.path().join("alone"), 1));
+        eventually("the commands are deployed", || knows_reads(&alone));
+        assert_eq!(call(&alone), Ok(Reply::Int(-7)));
+        let names: Vec<String> = run(&alone, "COMMAND LIST").decode().unwrap();
         assert_eq!(names.iter().filter(|name| *name == "msetex").count(), 1);
 
+        let first = builder(&folder.path().join("first"), 3).address(&address);
+        let node = start(first.peers([&address]));
+        eventually("the commands are deployed", || knows_reads(&node));
         let old = Server::with_cores(2, &["--join", &address, "--spin-us", "0"]);
-        eventually("the old member has published what it has", || {
-            !knows_reads()
-        });
-        assert_eq!(call(), Ok(Reply::Int(1)));
+        eventually("the old member has published", || !knows_reads(&node));
+        assert_eq!(call(&node), Ok(Reply::Int(1)));
         assert_eq!(old.client().run("GET a"), bulk("built in"));
         let refused = node.execute(["MSETEX", "1", "a", "v"]).wait().unwrap_err();
         assert!(refused.text().contains("until every member"), "{refused}");
-        stop_all([node]);
+        stop_all([alone, node]);
     });
 }
