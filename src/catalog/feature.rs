@@ -150,7 +150,8 @@ pub enum Feature {
     NanReplies,
     /// A script cannot call `FLUSHALL` while there are eventual databases, which it would skip.
     CompleteFlushall,
-    /// The record of an eventual counter has the times of its increments, and nodes exchange filters of deleted keys.
+    /// The record of an eventual counter has the times of its increments, and nodes exchange what they know of deleted
+    /// keys. Only then are tombstones dropped during an outage.
     EventualHistory,
 }
 

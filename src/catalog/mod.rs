@@ -46,6 +46,7 @@ mod clients;
 mod code_index;
 pub mod directory;
 mod dropped_writes;
+mod emptied;
 mod feature;
 mod handover;
 mod history;

@@ -13,6 +13,7 @@
 //! | `revision`, `flushed` | Version counters of the state that all groups share. See `shared.rs`. |
 //! | `restoring`, `restored` | See `restored.rs`. |
 //! | `pause-*`, `notify` | See `clients.rs`. |
+//! | `emptied-*` | See `emptied.rs`. |
 //! | `runs` | See `history.rs`. |
 //! | all other rows | The progress of a split or forced recovery. See `handover.rs`. |
 
@@ -47,6 +48,7 @@ pub(super) fn is_known_row(name: &[u8]) -> bool {
     ]
     .contains(&name)
         || super::handover::is_known_row(name)
+        || super::emptied::is_known_row(name)
         || super::clients::ROWS.contains(&name)
 }
 

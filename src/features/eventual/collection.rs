@@ -22,6 +22,10 @@
 //!
 //! Only a node with a quorum drops the last two kinds, because their stand-ins also refuse the other side's
 //! renewals of keys that have expired here. They cannot outnumber the keys that existed when the outage began.
+//!
+//! A node that was away or has restarted may never have had the data. So the record of a tombstone says if its data is
+//! *shared*, that is, covered or doubtful. That is also a part of its fingerprint, so the comparison before a drop
+//! brings a node the others' knowledge.
 
 use std::sync::Arc;
 
@@ -66,7 +70,9 @@ pub struct PeerProgress {
 /// The state of a replica's tombstone collection, which visits all tombstones in *passes*.
 pub struct Collector {
     pub progress: PeerProgress,
+    /// This replica's share of the node's budget, without the filter.
     budget_bytes: usize,
+    node_budget_bytes: usize,
     /// By how much the tombstones exceed their budget.
     pub excess_bytes: usize,
     is_memory_short: bool,
@@ -95,8 +101,7 @@ enum Sharing {
 impl Sharing {
     fn of(tombstone: &Tombstone, progress: &PeerProgress) -> Sharing {
         match tombstone.data_stamp {
-            Stamp(0) => Sharing::Unshared,
-            stamp if stamp > progress.outage_start => Sharing::Unshared,
+            _ if !tombstone.is_shared_in(progress.outage_start) => Sharing::Unshared,
             stamp if stamp <= progress.received_until => Sharing::Covered,
             _ => Sharing::Doubtful,
         }
@@ -167,6 +172,7 @@ impl Collector {
         Collector {
             progress: PeerProgress::default(),
             budget_bytes: EVENTUAL_TOMBSTONE_BYTES_MAX,
+            node_budget_bytes: EVENTUAL_TOMBSTONE_BYTES_MAX,
             excess_bytes: 0,
             is_memory_short: false,
             cursor: (0, 0),
@@ -189,16 +195,6 @@ impl Collector {
     /// Whether the data of an expired key is kept, given the timestamp of its last change.
     fn keeps_data(&self, newest: Stamp) -> bool {
         !self.is_memory_short && newest > self.progress.delivered_to_all
-    }
-
-    /// The [`Tombstone::data_stamp`] for a peer's tombstone of data that this node lacks. A node that is loading may
-    /// have had that data before its restart, and so may an unreachable member.
-    pub fn stamp_of_unseen_data(&self, stamps: KeyStamps) -> Stamp {
-        match (self.progress.received_until, self.progress.outage_start) {
-            (Stamp(0), Stamp(0)) => stamps.newest_stamp,
-            (Stamp(0), outage_start) => stamps.newest_stamp.min(outage_start),
-            _ => Stamp(0),
-        }
     }
 
     /// Decides whether a pinned tombstone, which dates from `end`, is dropped to meet the budget.
@@ -231,8 +227,10 @@ impl Replica {
         self.collector.deleted_keys.bytes() / self.shard_index_and_count.1
     }
 
-    /// Sets this replica's share of the tombstones' budget, and whether the node is close to `maxmemory`.
-    pub fn set_tombstone_budget(&mut self, budget_bytes: usize, is_node_full: bool) {
+    /// Sets the node's budget for tombstones, and whether it is close to `maxmemory`.
+    pub fn set_tombstone_budget(&mut self, node_budget_bytes: usize, is_node_full: bool) {
+        self.collector.node_budget_bytes = node_budget_bytes;
+        let budget_bytes = node_budget_bytes / self.shard_index_and_count.1;
         let all = self.metadata_by_db.iter();
         let bytes: usize = all.map(|metadata| metadata.tombstones.bytes()).sum();
         let budget_bytes = budget_bytes - self.filter_bytes().min(budget_bytes / 2);
@@ -249,9 +247,11 @@ impl Replica {
             }
             self.collector.dropped_until = Stamp::default();
         }
-        let (collector, (_, shards)) = (&self.collector, self.shard_index_and_count);
-        let node_budget_bytes = collector.budget_bytes.saturating_mul(shards);
-        let released = (collector.deleted_keys).release(progress.compared_until, node_budget_bytes);
+        let (filter, budget_bytes) = (
+            &self.collector.deleted_keys,
+            self.collector.node_budget_bytes,
+        );
+        let released = filter.release(progress.compared_until, budget_bytes);
         self.purge_watermark = self.purge_watermark.max(released);
         let tombstones = self.stats().tombstones;
         let collector = &mut self.collector;
@@ -276,11 +276,12 @@ impl Replica {
         let collector = &mut self.collector;
         collector.visits_due += VISITS_PER_NEW_TOMBSTONE * usize::from(collector.is_memory_short);
         let metadata = &mut self.metadata_by_db[usize::from(db)];
-        let replaced = metadata.tombstone(hash).map(|one| one.data_stamp);
+        let replaced = metadata.tombstone(hash);
         let exposed = || metadata.exposed_keys.get(&hash).copied();
         let tombstone = Tombstone {
             stamps,
-            data_stamp: replaced.or_else(exposed).unwrap_or(previous),
+            data_stamp: (replaced.map(|one| one.data_stamp).or_else(exposed)).unwrap_or(previous),
+            is_shared: replaced.is_some_and(|one| one.is_shared),
             slot,
             created_at_s: (clock::monotonic_ms() / 1000) as u32,
             data: data.filter(|_| collector.keeps_data(stamps.newest_stamp)),
@@ -318,10 +319,39 @@ impl Replica {
         }
     }
 
-    /// The timestamp to which the purge watermark can rise without covering a write that this node has not seen.
+    /// The timestamp to which the purge watermark can rise without covering a write that this node has not seen. Without
+    /// an outage, it need not rise.
     fn covered_until(&self) -> Stamp {
-        self.purge_watermark
-            .max(self.collector.progress.compared_until)
+        let progress = &self.collector.progress;
+        (self.purge_watermark.max(progress.compared_until)).min(progress.outage_start)
+    }
+
+    /// Whether an expired key needs its tombstone during the outage.
+    fn is_exposed(
+        &self,
+        metadata: &DatabaseMetadata,
+        (position, tombstone): (u64, &Tombstone),
+    ) -> bool {
+        let (covered, outage_start) = (self.covered_until(), self.collector.progress.outage_start);
+        let newest = tombstone.stamps.newest_stamp;
+        covered < outage_start
+            && (newest > covered && newest <= outage_start
+                || tombstone.is_shared
+                || (metadata.exposed_keys).contains_key(&Hash64::from_sort_key(position)))
+    }
+
+    /// The timestamp of a tombstone's data, if the other nodes must treat that as shared.
+    pub(super) fn shared_stamp(
+        &self,
+        metadata: &DatabaseMetadata,
+        (position, tombstone): (u64, &Tombstone),
+    ) -> Option<Stamp> {
+        let is_shared = self.peers_read_history
+            && tombstone.is_shared_in(self.collector.progress.outage_start)
+            && (tombstone.is_shared
+                || tombstone.stamps.expires_at_ms == 0
+                || self.is_exposed(metadata, (position, tombstone)));
+        is_shared.then_some(tombstone.data_stamp)
     }
 
     /// Visits a bounded number of the tombstones that are due. Returns whether more are.
@@ -434,21 +464,13 @@ impl Replica {
         {
             return Verdict::Remove(end);
         }
-        // Without an outage, the watermark need not rise.
-        let covered = self.covered_until().min(progress.outage_start);
-        let is_exposed = covered < progress.outage_start
-            && (stamps.newest_stamp > covered && stamps.newest_stamp <= progress.outage_start
-                || metadata
-                    .exposed_keys
-                    .contains_key(&Hash64::from_sort_key(position)));
         let is_droppable = self.collector.is_memory_short && end <= progress.delivered_to_reachable;
+        let is_exposed = self.is_exposed(metadata, (position, tombstone));
         match (stamps.has_expired(now_ms), is_exposed) {
-            (true, false) if is_droppable => Verdict::Remove(covered),
+            (true, false) if is_droppable => Verdict::Remove(self.covered_until()),
             (true, false) => Verdict::Kept,
-            _ => match self.collector.judge_pinned(tombstone, end) {
-                Verdict::Filter if !self.peers_read_history => Verdict::Pinned,
-                verdict => verdict,
-            },
+            _ if !self.peers_read_history => Verdict::Pinned,
+            _ => self.collector.judge_pinned(tombstone, end),
         }
     }
 }

@@ -125,6 +125,9 @@ impl EventualState {
         }
         if let Some(replica) = &mut self.replica {
             replica.peers_read_history = catalog.supports(Feature::EventualHistory);
+            for db in (0..16).filter(|db| databases >> db & 1 != 0) {
+                replica.raise_floor(db, Stamp::from_unix_ms(catalog.emptied_ms(db)));
+            }
         }
     }
 
@@ -214,6 +217,12 @@ impl EventualState {
     pub fn loading_percent(&self) -> Option<u8> {
         let sync = self.sync.as_ref().filter(|_| self.is_enabled());
         sync.and_then(|sync| sync.loading_percent())
+    }
+
+    /// On the Raft core: whether no other node could take this node's changes now.
+    pub fn is_cut_off(&self) -> bool {
+        let sync = self.sync.as_ref().filter(|_| self.is_enabled());
+        sync.is_some_and(|sync| sync.is_cut_off())
     }
 
     /// Sends the commands that this event-loop iteration has queued for other cores.
@@ -314,7 +323,7 @@ pub fn plan_config_change(
             "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - database {db} has \
              keys: move them or FLUSHDB first"
         ))),
-        None => Ok(change),
+        None => Ok(catalog.record_emptied(change, &next, clock::now_ms())),
     }
 }
 

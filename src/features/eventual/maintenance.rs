@@ -38,7 +38,7 @@ impl<H: Host> EventualRunner<'_, H> {
             0 => EVENTUAL_TOMBSTONE_BYTES_MAX,
             share => share.min(EVENTUAL_TOMBSTONE_BYTES_MAX),
         };
-        replica.set_tombstone_budget(tombstone_bytes / self.state.layout.shards, is_nearly_full);
+        replica.set_tombstone_budget(tombstone_bytes, is_nearly_full);
         let is_collecting = replica.collect_tombstones(now_ms);
         let mut changes = replica.expire(now_ms, &mut budget, events);
         let (swept, is_sweeping) = replica.sweep(now_ms, events);

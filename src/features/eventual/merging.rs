@@ -167,11 +167,12 @@ impl Replica {
                 }
                 let data = tombstone.data.as_deref();
                 let is_counter = data.is_some_and(|data| !data.contributions.is_empty());
+                let shared_stamp = self.shared_stamp(metadata, (scan_position, tombstone));
                 let item = KeySummary {
                     db,
                     scan_position,
                     write_stamp: summary_stamp(stamps, is_counter),
-                    fingerprint: fingerprint(stamps, None, b""),
+                    fingerprint: fingerprint(stamps, None, b"") ^ u64::from(shared_stamp.is_some()),
                     record_bytes: tombstone.bytes() as u32,
                 };
                 item.encode(out);
@@ -213,7 +214,10 @@ impl Replica {
                 out,
                 place,
                 subject,
-                tombstone.stamps,
+                (
+                    tombstone.stamps,
+                    self.shared_stamp(metadata, (hash.sort_key(), tombstone)),
+                ),
                 data,
                 self.peers_read_history,
             );
@@ -251,7 +255,14 @@ impl Replica {
                     write_stamp: metadata.floor,
                     ..KeyStamps::default()
                 };
-                record::encode(out, (0, db), RecordKey::Floor, stamps, (None, &[]), false);
+                record::encode(
+                    out,
+                    (0, db),
+                    RecordKey::Floor,
+                    (stamps, None),
+                    (None, &[]),
+                    false,
+                );
             }
         }
     }
@@ -285,9 +296,24 @@ impl Replica {
                 }
                 RecordKey::Floor => continue,
             };
+            let (db, shared_stamp) = (record.db, record.shared_stamp);
             self.merge_record(record, hash, sender_current_until, now_ms);
+            self.merge_sharing(db.into(), hash, shared_stamp);
         }
         Ok(self.sink.take())
+    }
+
+    /// Adopts what the sender knows of the data behind a tombstone, or tells it what this node knows.
+    fn merge_sharing(&mut self, db: usize, hash: Hash64, theirs: Option<Stamp>) {
+        let (position, outage_start) = (hash.sort_key(), self.collector.progress.outage_start);
+        let metadata = &self.metadata_by_db[db];
+        let is_shared = |one: &Tombstone| self.shared_stamp(metadata, (position, one)).is_some();
+        if let Some(stamp) = theirs {
+            let tombstones = &mut self.metadata_by_db[db].tombstones;
+            tombstones.mark_shared(position, stamp, outage_start);
+        } else if metadata.tombstone(hash).is_some_and(is_shared) {
+            self.metadata_by_db[db].dirty_keys.insert(hash);
+        }
     }
 
     fn merge_record(
@@ -301,12 +327,15 @@ impl Replica {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
         let (entry, tombstone) = (table.find(hash, |_| true), metadata.tombstone(hash));
+        let watermark =
+            (self.purge_watermark).max(self.collector.deleted_keys.watermark_of(db, hash));
         if entry.is_none() && tombstone.is_none() {
             let is_below = remote.stamps.write_stamp <= metadata.floor
                 && !remote.has_increment_since(metadata.floor.next());
-            let is_purged = !remote.is_live(now_ms)
-                && remote.stamps.deletion_stamp(now_ms)
-                    <= self.purge_watermark.max(self.collector.dropped_until);
+            let end = remote.stamps.deletion_stamp(now_ms);
+            let has_stand_in = record.shared_stamp.is_none_or(|stamp| stamp <= watermark);
+            let is_dropped = end <= self.collector.dropped_until && has_stand_in;
+            let is_purged = !remote.is_live(now_ms) && (end <= self.purge_watermark || is_dropped);
             // Ignore a record that predates the last flush (flushes replicate separately), and a delete whose tombstone
             // was already purged or dropped.
             if is_below || is_purged {
@@ -324,8 +353,6 @@ impl Replica {
             Some(entry) => metadata.state_of(hash, entry),
             None => tombstone.map(Tombstone::state).unwrap_or_default(),
         };
-        let watermark =
-            (self.purge_watermark).max(self.collector.deleted_keys.watermark_of(db, hash));
         let knowledge = Knowledge {
             now_ms,
             floor: metadata.floor,
@@ -372,7 +399,7 @@ impl Replica {
             }
             metadata.key_meta.remove(&hash);
             let data = state.has_data().then(|| ExpiredData::new(key, state));
-            let previous = previous.unwrap_or_else(|| self.collector.stamp_of_unseen_data(stamps));
+            let previous = previous.unwrap_or_default();
             return self.add_tombstone((db, slot), hash, (stamps, previous), data);
         };
         let value = Value::String(Text::from_bytes_detect_int(&text));
@@ -435,7 +462,7 @@ fn encode_entry(
         out,
         slot_and_db,
         RecordKey::Key(key),
-        stamps,
+        (stamps, None),
         data,
         may_have_runs,
     );

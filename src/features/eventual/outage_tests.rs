@@ -156,7 +156,7 @@ fn a_node_that_loads_the_filter_refuses_only_the_deleted_keys() {
 }
 
 #[test]
-fn no_filter_is_made_while_a_member_cannot_load_it() {
+fn no_tombstone_is_dropped_until_all_members_can_exchange_their_stand_ins() {
     let sets = Vec::from_iter((0..1000).map(|n| format!("set late{n} v")));
     let mut outage = Outage::after(&[], &Vec::from_iter(sets.iter().map(String::as_str)));
     outage.cluster.nodes[0].replicas[0].peers_read_history = false;
@@ -203,12 +203,55 @@ fn a_node_that_restarted_keeps_the_effect_of_the_tombstones_that_it_loaded() {
     let sets = Vec::from_iter((0..1000).map(|n| format!("set old{n} v")));
     let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
     outage.cluster.now_ms += 10;
+    outage.churn(&[], 0);
     (0..1000).for_each(|n| drop(outage.cluster.run(0, &format!("del old{n}"))));
     let tombstones = outage.cluster.take_changes(0);
     outage.cluster.nodes[0] = Node::new(1);
     outage.cluster.merge_into_node(1, 0, &tombstones);
     assert_eq!(outage.churn(&[], 0), 0);
     outage.heal_and_expect(&[("old0", None), ("old999", None)]);
+}
+
+/// Node 0 was away when the others got `old`. Node 2 knows that node 1 has it, and is lost.
+#[test]
+fn a_node_that_never_had_the_data_learns_that_its_tombstone_is_needed() {
+    for (deleter, has_dropped_it) in [(2, false), (0, false), (0, true)] {
+        let mut outage = Outage::after(&[], &[]);
+        let cluster = &mut outage.cluster;
+        cluster.nodes.push(Node::new(2));
+        cluster.now_ms += 10_000;
+        cluster.run(2, "set old v");
+        let records = cluster.take_changes(2);
+        cluster.merge_into_node(2, 1, &records);
+        let progress = PeerProgress {
+            outage_start: Stamp::from_unix_ms(cluster.now_ms + 3000),
+            ..outage.progress
+        };
+        cluster.nodes[2].collect(progress, cluster.now_ms);
+        cluster.now_ms += 10_000;
+        cluster.run(deleter, "del old");
+        let records = cluster.take_changes(deleter);
+        cluster.merge_into_node(deleter, 2 - deleter, &records);
+        if has_dropped_it {
+            assert!(outage.churn(&["del x#"], 1000) < 160);
+        }
+        outage.cluster.run_anti_entropy(0, 2);
+        outage.cluster.nodes.pop();
+        assert!(outage.churn(&["del y#"], 1000) < 160);
+        outage.heal_and_expect(&[("old", None)]);
+    }
+}
+
+#[test]
+fn the_size_of_the_filter_does_not_depend_on_the_shard_count() {
+    for shards in [1, 3] {
+        let replica = &mut Node::new(shards).replicas[0];
+        replica.set_tombstone_budget(1 << 20, false);
+        replica.set_peer_progress(PeerProgress::default());
+        let filter = &replica.collector.deleted_keys;
+        filter.insert(0, replica.hasher.hash(b"key"), Stamp(1));
+        assert_eq!(filter.bytes(), 1 << 18);
+    }
 }
 
 #[test]

@@ -5,11 +5,12 @@
 //! | 4 | length of the remainder of the record |
 //! | 2 | hash slot of the key |
 //! | 1 | database number |
-//! | 1 | flags: `HAS_KEY` (1), `HAS_VALUE` (2), `IS_FLOOR` (4), `HAS_RUNS` (8) |
+//! | 1 | flags: `HAS_KEY` (1), `HAS_VALUE` (2), `IS_FLOOR` (4), `HAS_RUNS` (8), `IS_SHARED` (16) |
 //! | 8 each | timestamps of the last write, the last expiry change and the last change of any kind |
 //! | 8 | expiry time in Unix ms |
 //! | 4 + n | if `HAS_KEY` is set: the key's length n, and the key |
 //! | 8 | if neither `HAS_KEY` nor `IS_FLOOR` is set: the key's scan position |
+//! | 8 | if `IS_SHARED` is set: when the deleted data had last changed that an unreachable member may have |
 //! | 2 | number of counter contributions (a contribution holds one node's increments) |
 //! | 32 each | a counter contribution: id, start timestamp, number of increments, sum of the increments |
 //! | 1 + 16 n | if `HAS_RUNS` is set, after each contribution: the number n of its later runs, and the end and sum of each |
@@ -30,6 +31,7 @@ const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;
 const IS_FLOOR: u8 = 4;
 const HAS_RUNS: u8 = 8;
+const IS_SHARED: u8 = 16;
 
 /// Identifies the subject of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +50,8 @@ pub struct Record<'r> {
     pub db: u8,
     pub subject: RecordKey<'r>,
     pub state: CrdtState,
+    /// For a tombstone whose data is shared (`collection.rs`): when that data had last changed.
+    pub shared_stamp: Option<Stamp>,
 }
 
 /// Appends a record. `may_have_runs` says that every member reads `HAS_RUNS`.
@@ -55,7 +59,7 @@ pub fn encode(
     out: &mut Vec<u8>,
     (slot, db): (u16, u8),
     subject: RecordKey<'_>,
-    stamps: KeyStamps,
+    (stamps, shared_stamp): (KeyStamps, Option<Stamp>),
     (value, contributions): (Option<&[u8]>, &[CounterContribution]),
     may_have_runs: bool,
 ) {
@@ -69,7 +73,10 @@ pub fn encode(
     };
     let has_runs = may_have_runs && contributions.iter().any(|one| !one.later_runs.is_empty());
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
-    let flags = kind | flag(value.is_some(), HAS_VALUE) | flag(has_runs, HAS_RUNS);
+    let flags = kind
+        | flag(value.is_some(), HAS_VALUE)
+        | flag(has_runs, HAS_RUNS)
+        | flag(shared_stamp.is_some(), IS_SHARED);
     out.extend_from_slice(&[db, flags]);
     for number in [
         stamps.write_stamp.0,
@@ -86,6 +93,9 @@ pub fn encode(
         }
         RecordKey::ScanPosition(position) => out.extend_from_slice(&position.to_le_bytes()),
         RecordKey::Floor => {}
+    }
+    if let Some(stamp) = shared_stamp {
+        out.extend_from_slice(&stamp.0.to_le_bytes());
     }
     out.extend_from_slice(&(contributions.len() as u16).to_le_bytes());
     for contribution in contributions {
@@ -134,23 +144,27 @@ fn decode_record_body<'r>(
     db: u8,
     flags: u8,
 ) -> Result<Record<'r>, DeserializeError> {
-    let mut stamp = || match Stamp(record.u64()?) {
+    let stamp = |record: &mut ByteReader<'_>| match Stamp(record.u64()?) {
         stamp if stamp < Stamp::INFINITY => Ok(stamp),
         _ => Err(DeserializeError("invalid timestamp")),
     };
-    let (write_stamp, expiry_stamp, newest_stamp) = (stamp()?, stamp()?, stamp()?);
+    let (write_stamp, expiry_stamp, newest_stamp) =
+        (stamp(record)?, stamp(record)?, stamp(record)?);
     let stamps = KeyStamps {
         write_stamp,
         expiry_stamp,
         newest_stamp,
         expires_at_ms: record.u64()?,
     };
-    let subject = match flags & !(HAS_VALUE | HAS_RUNS) {
+    let subject = match flags & !(HAS_VALUE | HAS_RUNS | IS_SHARED) {
         HAS_KEY => RecordKey::Key(record.field()?),
         0 => RecordKey::ScanPosition(record.u64()?),
         IS_FLOOR => RecordKey::Floor,
         _ => return Err(DeserializeError("unknown flags")),
     };
+    let shared_stamp = (flags & IS_SHARED != 0)
+        .then(|| stamp(record))
+        .transpose()?;
     let mut contributions: Vec<CounterContribution> = Vec::new();
     for _ in 0..record.u16()? {
         let contribution = decode_contribution(record, flags & HAS_RUNS != 0)?;
@@ -174,6 +188,7 @@ fn decode_record_body<'r>(
         db,
         subject,
         state,
+        shared_stamp,
     })
 }
 
@@ -226,7 +241,7 @@ mod tests {
                 &mut bytes,
                 (5, 14),
                 subject,
-                stamps,
+                (stamps, value.is_none().then_some(Stamp(6))),
                 (value, &contributions),
                 true,
             );
@@ -240,6 +255,10 @@ mod tests {
             subjects
         );
         assert_eq!(records[0].state.value, Some(b"value".to_vec()));
+        assert_eq!(
+            (records[0].shared_stamp, records[1].shared_stamp),
+            (None, Some(Stamp(6)))
+        );
         assert!(records.iter().all(|record| record.state.stamps == stamps));
         assert!(
             records

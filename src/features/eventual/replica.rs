@@ -54,7 +54,7 @@ pub struct Replica {
     pub(super) cluster_purge_watermark: Stamp,
     /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
-    /// Whether every member reads the runs of a counter contribution, and the filter of deleted keys.
+    /// Whether every member reads the runs of a counter contribution, shared tombstones and the filter of deleted keys.
     pub(super) peers_read_history: bool,
     pub(super) collector: Collector,
     /// A floor has risen since the floors were last pushed.

@@ -15,6 +15,8 @@ pub struct Tombstone {
     /// When the data that is gone had last changed, or zero if this node never had any. If the key has changed since a
     /// member became unreachable, this refers to its data before that.
     pub data_stamp: Stamp,
+    /// Another node has reported that a member which it cannot reach may have that data.
+    pub is_shared: bool,
     pub slot: u16,
     /// When this replica created the tombstone, in seconds on the monotonic clock.
     pub created_at_s: u32,
@@ -56,6 +58,11 @@ impl Tombstone {
             value: data.and_then(|data| data.value.clone()),
             contributions: data.map_or_else(Vec::new, |data| data.contributions.clone()),
         }
+    }
+
+    /// Whether a member that has been unreachable since `outage_start` may have the data that is gone.
+    pub fn is_shared_in(&self, outage_start: Stamp) -> bool {
+        self.is_shared || (Stamp(1)..=outage_start).contains(&self.data_stamp)
     }
 
     pub fn bytes(&self) -> usize {
@@ -103,6 +110,20 @@ impl Tombstones {
     pub fn remove(&mut self, position: u64) {
         let removed = self.by_position.remove(&position);
         self.bytes -= removed.as_ref().map_or(0, Tombstone::bytes);
+    }
+
+    /// Takes note that an unreachable member may have the key's data of `stamp`. This node's own copy counts too, unless it
+    /// is from after `outage_start`.
+    pub fn mark_shared(&mut self, position: u64, stamp: Stamp, outage_start: Stamp) {
+        if let Some(tombstone) = self.by_position.get_mut(&position) {
+            let counts = outage_start == Stamp(0) || tombstone.is_shared_in(outage_start);
+            let own = if counts {
+                tombstone.data_stamp
+            } else {
+                Stamp(0)
+            };
+            (tombstone.data_stamp, tombstone.is_shared) = (own.max(stamp), true);
+        }
     }
 
     /// Frees the data that a tombstone has kept.

@@ -42,6 +42,8 @@ pub struct SelfReport {
     pub incoming_checkpoint: Option<CheckpointProgress>,
     /// While it copies the eventual databases from another node: how many percent it has.
     pub eventual_loading_percent: Option<u64>,
+    /// No other node takes the changes of its eventual databases.
+    pub is_eventual_cut_off: bool,
     pub has_disk_fault: bool,
     pub is_witness: bool,
     /// Its writes have durability `all` by default.
@@ -70,6 +72,7 @@ impl SelfReport {
             eventual_loading_percent: node
                 .number("node_eventual_loaded_percent")
                 .filter(|percent| *percent < 100),
+            is_eventual_cut_off: node.is_set("node_eventual_cut_off"),
             is_witness: node.is_set("node_witness"),
             needs_all_voters: node.text("durability") == "all" && !node.is_set("node_witness"),
             has_disk_fault: !node.text("log_failure").is_empty()

@@ -136,6 +136,9 @@ impl Report {
                 loading.address
             ));
         }
+        if member.own.is_eventual_cut_off {
+            return Some("no other node has taken the changes of its eventual databases".into());
+        }
         if !member.is_voter {
             return None;
         }

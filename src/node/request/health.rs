@@ -107,6 +107,7 @@ fn node_fields(engine: &Engine, raft: &RaftCore) -> Fields {
             "eventual_loaded_percent",
             loading_percent.unwrap_or(100).to_string(),
         ),
+        ("eventual_cut_off", flag(engine.eventual.is_cut_off())),
         (
             "bootstrapping",
             flag(raft.group.is_leader() && !engine.catalog.is_initialized()),

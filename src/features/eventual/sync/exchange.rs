@@ -157,6 +157,14 @@ impl PeerSync {
         self.is_initial_sync_pending.get().then_some(percent as u8)
     }
 
+    /// Whether this node has data, and no peer has answered it lately, so that a stop would lose its latest changes.
+    pub fn is_cut_off(&self) -> bool {
+        let (peers, now_ms) = (self.peers.borrow(), clock::monotonic_ms());
+        !self.is_initial_sync_pending.get()
+            && !peers.is_empty()
+            && !peers.values().any(|peer| peer.is_answering(now_ms))
+    }
+
     /// Takes the pending requests for this node's cores. The event loop is woken whenever such a request is queued.
     pub fn take_requests(&self) -> PendingRequests {
         self.pending_core_requests.take()
@@ -258,7 +266,7 @@ impl PeerSync {
         }
     }
 
-    fn start_sender(self: &Rc<Self>, peer: &Rc<Peer>) {
+    pub(super) fn start_sender(self: &Rc<Self>, peer: &Rc<Peer>) {
         if !peer.is_sending.replace(true) {
             rt::spawn(self.clone().run_sender(peer.clone()));
         }
@@ -374,7 +382,7 @@ impl PeerSync {
                 self.start_sender(peer);
             }
         }
-        Self::track_outages(&peers, now_ms);
+        self.track_outages(&peers, now_ms);
         self.end_initial_sync_if_no_source(&peers, now_ms);
         self.start_anti_entropy_if_due(&peers, now_ms);
         let purge_stamps = peers.iter().map(|peer| peer.purge_watermark.get());

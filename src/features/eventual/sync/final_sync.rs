@@ -43,7 +43,7 @@ impl PeerSync {
         self.final_sync.get() != FinalSync::NotStarted
     }
 
-    /// Pushes all changed keys, and waits for the peers that have not failed since `started_ms`.
+    /// Pushes all changed keys, and waits for each peer until a request that was sent since `started_ms` fails.
     async fn push_all_changes(self: &Rc<Self>, peers: &[Rc<Peer>], started_ms: u64) -> Option<()> {
         loop {
             let responses = self.query_cores(SyncRequest::PushChanges).await?;
@@ -54,9 +54,17 @@ impl PeerSync {
                     && peers
                         .iter()
                         .any(|other| other.last_answered_ms.get() >= started_ms);
-                peer.is_sending.get() && peer.last_failed_ms.get() < started_ms && !is_hopeless
+                let is_silent = peer.last_answered_ms.get() < started_ms;
+                (peer.is_sending.get() || is_silent)
+                    && peer.last_failed_ms.get() < started_ms
+                    && !is_hopeless
             };
-            while peers.iter().any(is_awaited) {
+            while let Some(peer) = peers.iter().find(|peer| is_awaited(peer)) {
+                // The failure of an earlier request, as from before a link has returned, has emptied its queue.
+                if !peer.is_sending.get() {
+                    peer.enqueue(Bytes::new());
+                    self.start_sender(peer);
+                }
                 rt::sleep(POLL_INTERVAL).await;
             }
             if responses.iter().all(Vec::is_empty) {
@@ -76,13 +84,20 @@ impl PeerSync {
         let mut others = Vec::from_iter(peers.iter().filter(has_answered));
         others.retain(|peer| !peer.is_stopping.get());
         others.sort_by_key(|peer| peer.is_initial_sync_pending.get());
+        let outage_start = peers
+            .iter()
+            .filter_map(|peer| peer.outage_start.get())
+            .max();
+        // Only a comparison hands over the filter, and tells which tombstones have become shared.
+        let knows_outage =
+            |peer: &Peer| !self.has_filter() && outage_start < Some(peer.compared_until.get());
         let mut has_successor = false;
         for peer in others {
             // A peer that is loading can get the rest from another one.
             if has_successor && peer.is_initial_sync_pending.get() {
                 break;
             }
-            has_successor |= peer.is_complete() && !self.has_filter() || {
+            has_successor |= peer.is_complete() && knows_outage(peer) || {
                 tracing::info!("eventual databases: sending node {} what it lacks", peer.id);
                 self.compare_all_keys(peer, true).await.is_some()
             };

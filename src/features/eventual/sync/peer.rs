@@ -71,6 +71,10 @@ pub fn read_optional_stamp(mut bytes: &[u8]) -> Stamp {
         .unwrap_or_default()
 }
 
+fn is_recent(ms: u64, now_ms: u64) -> bool {
+    ms > 0 && now_ms.saturating_sub(ms) < 4 * EVENTUAL_HEARTBEAT_MS
+}
+
 /// Another member of the Raft group. Times are in ms on the monotonic clock; 0 means never.
 pub struct Peer {
     pub id: u64,
@@ -97,6 +101,7 @@ pub struct Peer {
     pub restart_count: Cell<u64>,
     pub last_sent_ms: Cell<u64>,
     pub last_answered_ms: Cell<u64>,
+    /// When the last request that has failed was sent.
     pub last_failed_ms: Cell<u64>,
     pub last_seen_ms: Cell<u64>,
     /// How far the peer's system clock was ahead of this node's time, when its last message arrived.
@@ -183,10 +188,14 @@ impl Peer {
         self.compared_until.get().max(self.purge_watermark.get())
     }
 
-    /// Whether the peer was seen within the last four heartbeat intervals.
+    /// Whether the peer was seen lately.
     pub fn is_reachable(&self, now_ms: u64) -> bool {
-        let last_seen_ms = self.last_seen_ms.get();
-        last_seen_ms > 0 && now_ms.saturating_sub(last_seen_ms) < 4 * EVENTUAL_HEARTBEAT_MS
+        is_recent(self.last_seen_ms.get(), now_ms)
+    }
+
+    /// Whether it has answered a request of this node lately.
+    pub fn is_answering(&self, now_ms: u64) -> bool {
+        is_recent(self.last_answered_ms.get(), now_ms)
     }
 
     /// Queues encoded key records for sending. If the queue is full, they are dropped, and anti-entropy repairs the
@@ -218,7 +227,7 @@ impl Peer {
 
     /// Drops the queue after a failed request.
     pub fn clear_queue(&self) {
-        self.last_failed_ms.set(clock::monotonic_ms());
+        self.last_failed_ms.set(self.last_sent_ms.get());
         self.send_queue.take();
         self.queued_bytes.set(0);
         self.may_have_missed_records.set(true);

@@ -12,14 +12,20 @@ use super::peer::Peer;
 impl PeerSync {
     /// Notices the peers that have become unreachable. The others then compare their keys, because the last changes of
     /// such a peer may have reached only some of them.
-    pub(super) fn track_outages(peers: &[Rc<Peer>], now_ms: u64) {
+    pub(super) fn track_outages(&self, peers: &[Rc<Peer>], now_ms: u64) {
         for peer in peers {
+            let is_new = peer.outage_start.get().is_none();
             if peer.is_reachable(now_ms) {
                 peer.outage_start.set(None);
-            } else if peer.outage_start.get().is_none() {
+                continue;
+            }
+            // A node that is loading does not see what a write has replaced, so its outages start when it has all keys.
+            if is_new || self.is_initial_sync_pending.get() {
                 // The margin also covers the time until the cores have learnt of it.
                 let start_ms = clock::now_ms() + EVENTUAL_CLOCK_ERROR_MS;
                 peer.outage_start.set(Some(Stamp::from_unix_ms(start_ms)));
+            }
+            if is_new {
                 peers.iter().for_each(|one| one.is_comparison_due.set(true));
             }
         }

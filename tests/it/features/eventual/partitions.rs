@@ -187,9 +187,7 @@ fn deletes_beyond_the_budget_cost_neither_side_its_writes() {
     run_for_each_key(&mut all[0], "SET old:# v");
     await_reply_on_all(&mut all, "DBSIZE", &integer(KEYS));
     // The keys must be older than the last exchange in which no node had missed anything.
-    eventually("no node has missed anything", || {
-        (all.iter_mut()).all(|one| !one.run("INFO eventual").text().contains("complete=0"))
-    });
+    await_complete_copies(&mut all);
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.network().isolate(2);
     assert_eq!(all[2].run("SET alone yes"), ok());
@@ -214,4 +212,55 @@ fn deletes_beyond_the_budget_cost_neither_side_its_writes() {
     let expected = Value::Array(vec![bulk("yes"), bulk("yes"), Value::Nil]);
     await_reply_on_all(&mut all, "MGET alone together unseen", &expected);
     await_reply_on_all(&mut all, "DBSIZE", &integer(2));
+}
+
+#[test]
+fn a_database_that_is_removed_and_added_again_stays_empty() {
+    let Some((mut cluster, mut all)) = partitionable_cluster() else {
+        return;
+    };
+    all[0].run("MSET a 1 b 2");
+    await_reply_on_all(&mut all, "DBSIZE", &integer(2));
+    cluster.network().isolate(2);
+    assert_eq!(all[0].run("FLUSHDB"), ok());
+    await_reply_on_all(&mut all[..2], "DBSIZE", &integer(0));
+    for databases in ["", EVENTUAL_ARGS[1]] {
+        eventually("the majority changes the setting", || {
+            let words = ["CONFIG", "SET", "eventual-databases", databases];
+            cluster.connect(0).call(&words).unwrap() == ok()
+        });
+    }
+    for node in [0, 1] {
+        cluster.stop(node);
+        cluster.start(node, &[]);
+        all[node] = select_eventual_database(cluster.connect(node));
+    }
+    assert_eq!(all[0].run("SET c 3"), ok());
+    cluster.network().heal();
+    await_reply_on_all(&mut all, "KEYS *", &Value::Array(vec![bulk("c")]));
+    await_complete_copies(&mut all);
+    await_reply_on_all(&mut all, "DBSIZE", &integer(1));
+}
+
+fn await_complete_copies(all: &mut [Connection]) {
+    eventually("no node has missed anything", || {
+        (all.iter_mut()).all(|one| !one.run("INFO eventual").text().contains("complete=0"))
+    });
+}
+
+#[test]
+fn a_node_that_stops_as_its_links_return_hands_over_its_writes() {
+    let Some((mut cluster, mut all)) = partitionable_cluster() else {
+        return;
+    };
+    await_complete_copies(&mut all);
+    assert_eq!(cluster.info_field(2, "all", "node_eventual_cut_off"), "0");
+    cluster.network().isolate(2);
+    assert_eq!(all[2].run("SET alone yes"), ok());
+    eventually("it knows that it is cut off", || {
+        cluster.info_field(2, "all", "node_eventual_cut_off") == "1"
+    });
+    cluster.network().heal();
+    cluster.stop(2);
+    await_reply_on_all(&mut all[..2], "GET alone", &bulk("yes"));
 }
