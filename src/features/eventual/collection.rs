@@ -26,6 +26,10 @@
 //! A node that was away or has restarted may never have had the data. So the record of a tombstone says if its data is
 //! *shared*, that is, covered or doubtful. That is also a part of its fingerprint, so the comparison before a drop
 //! brings a node the others' knowledge.
+//!
+//! Deletes of missing keys can outrun the comparisons, also without an outage, and `maxmemory` does not refuse them.
+//! Above twice the budget, their tombstones are therefore dropped once they are queued for the peers. A node that has
+//! such a key keeps its own tombstone, which spreads.
 
 use std::sync::Arc;
 
@@ -80,7 +84,7 @@ pub struct Collector {
     cursor: (usize, u64),
     /// How many visits are due.
     visits_due: usize,
-    /// The newest tombstone that was dropped to meet the budget in this outage. Older ones are not fetched again.
+    /// The newest tombstone that was dropped to meet the budget, until memory and members are back. Older ones are not fetched again.
     pub dropped_until: Stamp,
     /// The keys of the doubtful tombstones that this node has dropped, until every member has compared its keys since.
     pub deleted_keys: Arc<DeletedKeys>,
@@ -113,6 +117,8 @@ struct Pinned {
     unshared: Tally,
     covered_bytes: usize,
     doubtful_bytes: usize,
+    /// Some have not been compared with the reachable members.
+    has_uncompared: bool,
 }
 
 /// The size of some tombstones, and the lowest and highest of the timestamps by which they are dropped.
@@ -138,6 +144,7 @@ impl Tally {
 impl Pinned {
     fn add(&mut self, tombstone: &Tombstone, progress: &PeerProgress, now_ms: u64) {
         let (bytes, end) = (tombstone.bytes(), tombstone.stamps.deletion_stamp(now_ms));
+        self.has_uncompared |= end > progress.compared_with_reachable;
         match Sharing::of(tombstone, progress) {
             Sharing::Unshared => self.unshared.add(bytes, end),
             Sharing::Covered => self.covered_bytes += bytes,
@@ -188,7 +195,7 @@ impl Collector {
     pub fn needs_comparison(&self) -> bool {
         match self.progress.outage_start {
             Stamp(0) => self.last_pinned.bytes() > self.budget_bytes / 2,
-            _ => self.last_pinned.bytes() > self.budget_bytes,
+            _ => self.last_pinned.bytes() > self.budget_bytes && self.last_pinned.has_uncompared,
         }
     }
 
@@ -245,7 +252,9 @@ impl Replica {
             for metadata in &mut self.metadata_by_db {
                 metadata.exposed_keys = Default::default();
             }
-            self.collector.dropped_until = Stamp::default();
+            if !self.collector.is_memory_short {
+                self.collector.dropped_until = Stamp::default();
+            }
         }
         let (filter, budget_bytes) = (
             &self.collector.deleted_keys,
@@ -315,7 +324,8 @@ impl Replica {
         let tombstone = metadata.tombstone(hash);
         if previous <= outage_start || tombstone.is_some_and(is_delete) {
             let data_stamp = tombstone.map_or(previous, |tombstone| tombstone.data_stamp);
-            metadata.exposed_keys.entry(hash).or_insert(data_stamp);
+            let exposed = metadata.exposed_keys.entry(hash).or_default();
+            *exposed = data_stamp.max(*exposed);
         }
     }
 
@@ -338,6 +348,18 @@ impl Replica {
             && (newest > covered && newest <= outage_start
                 || tombstone.is_shared
                 || (metadata.exposed_keys).contains_key(&Hash64::from_sort_key(position)))
+    }
+
+    /// Whether a tombstone is dropped without a comparison.
+    fn is_overrun_by(
+        &self,
+        metadata: &DatabaseMetadata,
+        (position, tombstone): (u64, &Tombstone),
+    ) -> bool {
+        self.collector.excess_bytes > self.collector.budget_bytes
+            && tombstone.data_stamp == Stamp(0)
+            && self.unsent_keys.is_empty()
+            && !(metadata.dirty_keys).contains(&Hash64::from_sort_key(position))
     }
 
     /// The timestamp of a tombstone's data, if the other nodes must treat that as shared.
@@ -470,6 +492,9 @@ impl Replica {
             (true, false) if is_droppable => Verdict::Remove(self.covered_until()),
             (true, false) => Verdict::Kept,
             _ if !self.peers_read_history => Verdict::Pinned,
+            _ if self.is_overrun_by(metadata, (position, tombstone)) => {
+                Verdict::Drop(Stamp::default())
+            }
             _ => self.collector.judge_pinned(tombstone, end),
         }
     }

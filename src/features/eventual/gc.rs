@@ -243,6 +243,7 @@ impl Replica {
         if (contributions.into_iter().flatten()).all(|one| one.end_stamp() <= floor) {
             WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
             metadata.key_meta.remove(&hash);
+            metadata.exposed_keys.remove(&hash);
             return;
         }
         // The key is a counter that was incremented after the floor. Keep only those increments.

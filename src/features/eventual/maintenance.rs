@@ -121,6 +121,7 @@ impl<H: Host> EventualRunner<'_, H> {
                 false => self.state.round_start,
             },
             needs_comparison: replica.collector.needs_comparison(),
+            is_over_budget: replica.collector.excess_bytes > 0,
             is_memory_full: self.state.is_memory_full,
         };
         let message = Message::ChangedKeys(changed.into());

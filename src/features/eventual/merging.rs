@@ -172,7 +172,8 @@ impl Replica {
                     db,
                     scan_position,
                     write_stamp: summary_stamp(stamps, is_counter),
-                    fingerprint: fingerprint(stamps, None, b"") ^ u64::from(shared_stamp.is_some()),
+                    fingerprint: fingerprint(stamps, None, b"")
+                        ^ shared_stamp.unwrap_or_default().0,
                     record_bytes: tombstone.bytes() as u32,
                 };
                 item.encode(out);
@@ -303,16 +304,18 @@ impl Replica {
         Ok(self.sink.take())
     }
 
-    /// Adopts what the sender knows of the data behind a tombstone, or tells it what this node knows.
+    /// Adopts what the sender knows of the data behind a tombstone, and answers if this node knows more.
     fn merge_sharing(&mut self, db: usize, hash: Hash64, theirs: Option<Stamp>) {
         let (position, outage_start) = (hash.sort_key(), self.collector.progress.outage_start);
         let metadata = &self.metadata_by_db[db];
-        let is_shared = |one: &Tombstone| self.shared_stamp(metadata, (position, one)).is_some();
+        let ours =
+            (metadata.tombstone(hash)).and_then(|one| self.shared_stamp(metadata, (position, one)));
+        let metadata = &mut self.metadata_by_db[db];
+        if ours > theirs {
+            metadata.dirty_keys.insert(hash);
+        }
         if let Some(stamp) = theirs {
-            let tombstones = &mut self.metadata_by_db[db].tombstones;
-            tombstones.mark_shared(position, stamp, outage_start);
-        } else if metadata.tombstone(hash).is_some_and(is_shared) {
-            self.metadata_by_db[db].dirty_keys.insert(hash);
+            (metadata.tombstones).mark_shared(position, stamp, outage_start);
         }
     }
 

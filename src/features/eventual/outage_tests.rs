@@ -242,6 +242,90 @@ fn a_node_that_never_had_the_data_learns_that_its_tombstone_is_needed() {
     }
 }
 
+/// Node 0 has had only the first version. Node 2 knows that node 1 has the second, and is lost.
+#[test]
+fn nodes_agree_on_the_newest_data_that_an_unreachable_member_may_have() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set old{n} v")));
+    let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
+    outage.churn(&[], 0);
+    let cluster = &mut outage.cluster;
+    cluster.nodes.push(Node::new(1));
+    sets.iter().for_each(|line| drop(cluster.run(2, line)));
+    let records = cluster.take_changes(2);
+    cluster.merge_into_node(2, 1, &records);
+    let progress = PeerProgress {
+        outage_start: Stamp::from_unix_ms(cluster.now_ms + 3000),
+        ..outage.progress
+    };
+    cluster.nodes[2].collect(progress, cluster.now_ms);
+    cluster.now_ms += 10_000;
+    (0..1000).for_each(|n| drop(cluster.run(0, &format!("del old{n}"))));
+    let records = cluster.take_changes(0);
+    cluster.merge_into_node(0, 2, &records);
+    cluster.run_anti_entropy(0, 2);
+    cluster.nodes.pop();
+    assert_eq!(outage.churn(&[], 0), 0);
+    outage.heal_and_expect(&[("old0", None), ("old999", None)]);
+}
+
+#[test]
+fn deletes_of_missing_keys_do_not_outrun_the_comparisons() {
+    for has_outage in [false, true] {
+        let mut outage = Outage::after(&["set old v"], &[]);
+        if !has_outage {
+            outage.progress.outage_start = Stamp(0);
+        }
+        outage.progress.compared_with_reachable = outage.progress.compared_until;
+        outage.cluster.run(0, "del old");
+        assert_eq!(outage.churn(&["del x#"], 6000), 6001);
+        assert!(
+            outage.cluster.nodes[0].replicas[0]
+                .collector
+                .needs_comparison()
+        );
+        outage.cluster.take_changes(0);
+        assert!(outage.churn(&[], 0) < 320);
+        outage.heal_and_expect(&[("old", None)]);
+    }
+}
+
+#[test]
+fn tombstones_that_no_comparison_would_free_ask_for_none() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set old{n} v")));
+    let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
+    outage.progress.lacks_quorum = true;
+    assert_eq!(outage.churn(&["del old#"], 1000), 1000);
+    assert!(
+        !outage.cluster.nodes[0].replicas[0]
+            .collector
+            .needs_comparison()
+    );
+}
+
+#[test]
+fn keys_that_are_evicted_or_flushed_in_an_outage_leave_nothing_behind() {
+    for is_flush in [false, true] {
+        let mut outage = Outage::after(&[], &[]);
+        outage.churn(&[], 0);
+        outage.churn(&["del x#", "set x# v"], 1000);
+        let cluster = &mut outage.cluster;
+        let exposed = |cluster: &TestCluster| {
+            cluster.nodes[0].replicas[0].metadata_by_db[0]
+                .exposed_keys
+                .len()
+        };
+        assert_eq!(exposed(cluster), 1000);
+        match is_flush {
+            true => cluster.flush(0),
+            false => {
+                cluster.nodes[0].replicas[0].raise_floor(0, Stamp::from_unix_ms(cluster.now_ms))
+            }
+        }
+        cluster.sweep();
+        assert_eq!(exposed(cluster), 0);
+    }
+}
+
 #[test]
 fn the_size_of_the_filter_does_not_depend_on_the_shard_count() {
     for shards in [1, 3] {

@@ -228,6 +228,11 @@ impl Network {
         links[node].iter_mut().for_each(|one| one.delay = delay);
     }
 
+    pub fn heal_link(&self, first: usize, second: usize) {
+        let mut links = self.links.0.lock().unwrap();
+        (links[first][second], links[second][first]) = Default::default();
+    }
+
     pub fn heal(&self) {
         self.set_all_links(LinkFaults::default());
     }

@@ -138,7 +138,7 @@ impl PeerSync {
     }
 
     /// Compares all keys with a peer and exchanges those that differ. `is_urgent` says that one of the two may have
-    /// missed records; otherwise it pauses between slices. Returns `None` if the comparison did not complete.
+    /// missed records; otherwise it pauses between slices, unless memory is short. Returns `None` if the comparison did not complete.
     pub(super) async fn compare_all_keys(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
         let (started_ms, theirs) = (clock::monotonic_ms(), peer.purge_watermark.get());
         let since = self.purge_watermark.get().max(theirs);
@@ -158,7 +158,7 @@ impl PeerSync {
             } else if keys < EVENTUAL_ANTI_ENTROPY_STEP_KEYS / 2 {
                 prefix_bits = prefix_bits.saturating_sub(1);
             }
-            let pause_ms = match is_urgent {
+            let pause_ms = match is_urgent || self.is_pressed() {
                 true => 0,
                 false => EVENTUAL_ANTI_ENTROPY_PAUSE_MS,
             };

@@ -59,6 +59,8 @@ pub struct CoreChanges {
     pub sent_until: Stamp,
     /// Its tombstones take too much memory to wait for the next regular comparison.
     pub needs_comparison: bool,
+    /// They even exceed their budget.
+    pub is_over_budget: bool,
     pub is_memory_full: bool,
 }
 
@@ -67,6 +69,8 @@ pub struct CoreChanges {
 struct CoreStatus {
     /// Its changes up to this timestamp were queued for the peers.
     queued_until: Stamp,
+    /// Its tombstones exceed their budget, and wait for a comparison.
+    is_pressed: bool,
     is_memory_full: bool,
 }
 
@@ -204,7 +208,13 @@ impl PeerSync {
         let mut status_by_core = self.status_by_core.borrow_mut();
         let status = status_by_core.entry(core).or_default();
         status.queued_until = status.queued_until.max(changes.sent_until);
+        status.is_pressed = changes.needs_comparison && changes.is_over_budget;
         status.is_memory_full = changes.is_memory_full;
+    }
+
+    /// Whether memory grows until the next comparison has ended.
+    pub(super) fn is_pressed(&self) -> bool {
+        (self.status_by_core.borrow().values()).any(|core| core.is_pressed)
     }
 
     /// The timestamp up to which the changes of all cores were queued for the peers.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::clock;
+use crate::base::limits::PEER_EVENTUAL_TIMEOUT_MS;
 use crate::features::eventual::SyncRequest;
 use crate::rt;
 
@@ -43,27 +44,35 @@ impl PeerSync {
         self.final_sync.get() != FinalSync::NotStarted
     }
 
-    /// Pushes all changed keys, and waits for each peer until a request that was sent since `started_ms` fails.
+    /// Pushes all changed keys, and waits for each peer until a request that was sent since `started_ms` fails. While
+    /// none has answered it tries again, because a link that has just returned fails its first requests.
     async fn push_all_changes(self: &Rc<Self>, peers: &[Rc<Peer>], started_ms: u64) -> Option<()> {
+        let has_answered = |peer: &Rc<Peer>| peer.last_answered_ms.get() >= started_ms;
+        let is_awaited = |peer: &&Rc<Peer>| {
+            let (now_ms, has_failed) = (
+                clock::monotonic_ms(),
+                peer.last_failed_ms.get() >= started_ms,
+            );
+            let is_hopeless = match peers.iter().any(has_answered) {
+                true => has_failed || !peer.is_reachable(now_ms),
+                false => {
+                    has_failed
+                        && (peer.is_stopping.get()
+                            || now_ms >= started_ms + PEER_EVENTUAL_TIMEOUT_MS)
+                }
+            };
+            (peer.is_sending.get() || !has_answered(peer)) && !is_hopeless
+        };
         loop {
             let responses = self.query_cores(SyncRequest::PushChanges).await?;
             // Also without changes, to find out who answers.
             self.push_to_peers(&Bytes::new());
-            let is_awaited = |peer: &Rc<Peer>| {
-                let is_hopeless = !peer.is_reachable(clock::monotonic_ms())
-                    && peers
-                        .iter()
-                        .any(|other| other.last_answered_ms.get() >= started_ms);
-                let is_silent = peer.last_answered_ms.get() < started_ms;
-                (peer.is_sending.get() || is_silent)
-                    && peer.last_failed_ms.get() < started_ms
-                    && !is_hopeless
-            };
-            while let Some(peer) = peers.iter().find(|peer| is_awaited(peer)) {
-                // The failure of an earlier request, as from before a link has returned, has emptied its queue.
-                if !peer.is_sending.get() {
-                    peer.enqueue(Bytes::new());
-                    self.start_sender(peer);
+            while peers.iter().any(|peer| is_awaited(&peer)) {
+                for peer in peers.iter().filter(is_awaited) {
+                    if !peer.is_sending.get() {
+                        peer.enqueue(Bytes::new());
+                        self.start_sender(peer);
+                    }
                 }
                 rt::sleep(POLL_INTERVAL).await;
             }

@@ -97,6 +97,8 @@ pub struct Peer {
     pub compared_until: Cell<Stamp>,
     /// While the peer is unreachable: a timestamp after the last change that it can have received.
     pub outage_start: Cell<Option<Stamp>>,
+    /// The peer has been unreachable, or has restarted, since the last comparison.
+    pub was_away: Cell<bool>,
     /// How often the peer was seen to have lost its data.
     pub restart_count: Cell<u64>,
     pub last_sent_ms: Cell<u64>,
@@ -133,6 +135,7 @@ impl Peer {
             received_until: Cell::default(),
             compared_until: Cell::default(),
             outage_start: Cell::default(),
+            was_away: Cell::new(true),
             restart_count: Cell::new(0),
             last_sent_ms: Cell::new(0),
             last_answered_ms: Cell::new(0),
@@ -158,6 +161,7 @@ impl Peer {
         let was_loading = (self.is_initial_sync_pending).replace(header.is_initial_sync_pending);
         if header.is_initial_sync_pending && !was_loading {
             self.restart_count.update(|count| count + 1);
+            self.was_away.set(true);
             self.may_have_missed_records.set(true);
         }
         self.is_memory_full.set(header.is_memory_full);
@@ -167,6 +171,7 @@ impl Peer {
 
     /// Records a comparison of all keys that has just ended.
     pub fn record_comparison(&self, elapsed_ms: u64) {
+        self.was_away.set(false);
         let started_ms = clock::monotonic_ms().saturating_sub(elapsed_ms);
         self.last_comparison_start_ms
             .update(|ms| ms.max(started_ms));

@@ -13,14 +13,18 @@ impl PeerSync {
     /// Notices the peers that have become unreachable. The others then compare their keys, because the last changes of
     /// such a peer may have reached only some of them.
     pub(super) fn track_outages(&self, peers: &[Rc<Peer>], now_ms: u64) {
+        // What this node catches up on may have reached an unreachable member, and it does not see what a write has
+        // replaced there. So its outages start anew when it has all keys.
+        let has_news = |peer: &Rc<Peer>| peer.was_away.get() && peer.is_reachable(now_ms);
+        let is_catching_up = self.is_initial_sync_pending.get() || peers.iter().any(has_news);
         for peer in peers {
             let is_new = peer.outage_start.get().is_none();
             if peer.is_reachable(now_ms) {
                 peer.outage_start.set(None);
                 continue;
             }
-            // A node that is loading does not see what a write has replaced, so its outages start when it has all keys.
-            if is_new || self.is_initial_sync_pending.get() {
+            peer.was_away.set(true);
+            if is_new || is_catching_up {
                 // The margin also covers the time until the cores have learnt of it.
                 let start_ms = clock::now_ms() + EVENTUAL_CLOCK_ERROR_MS;
                 peer.outage_start.set(Some(Stamp::from_unix_ms(start_ms)));

@@ -264,3 +264,43 @@ fn a_node_that_stops_as_its_links_return_hands_over_its_writes() {
     cluster.stop(2);
     await_reply_on_all(&mut all[..2], "GET alone", &bulk("yes"));
 }
+
+/// Node 0 loses sight of node 2 long before node 1 does, which then restarts.
+#[test]
+fn keys_that_spread_while_a_node_was_away_stay_deleted() {
+    let Some((mut cluster, mut all)) = partitionable_cluster_with(&["--maxmemory", "16mb"]) else {
+        return;
+    };
+    let await_cut_off = |cluster: &Cluster, node| {
+        eventually("it knows that it is cut off", || {
+            cluster.info_field(node, "all", "node_eventual_cut_off") == "1"
+        });
+        // Longer than the margin of the outage's start.
+        std::thread::sleep(std::time::Duration::from_secs(2));
+    };
+    await_complete_copies(&mut all);
+    cluster.network().isolate(0);
+    await_cut_off(&cluster, 0);
+    assert_eq!(all[1].run("SET session ada"), ok());
+    await_reply_on_all(&mut all[1..], "GET session", &bulk("ada"));
+    cluster.network().partition(1, 2);
+    cluster.network().heal_link(0, 1);
+    await_reply_on_all(&mut all, "GET session", &bulk("ada"));
+    cluster.stop(1);
+    assert_eq!(all[0].run("DEL session"), integer(1));
+    cluster.start(1, &[]);
+    all[1] = select_eventual_database(cluster.connect(1));
+    for start in (0..12_000).step_by(1000) {
+        let lines = Vec::from_iter((start..start + 1000).map(|n| format!("DEL missing:{n}")));
+        all[0].pipeline(&lines).unwrap();
+    }
+    eventually("tombstones are dropped", || {
+        (0..2).all(|node| {
+            let count = cluster.info_field(node, "eventual", "eventual_deletes_remembered");
+            count.parse::<u64>().unwrap() < 9000
+        })
+    });
+    cluster.network().heal();
+    await_complete_copies(&mut all);
+    await_reply_on_all(&mut all, "GET session", &Value::Nil);
+}
