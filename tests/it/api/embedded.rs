@@ -4,6 +4,7 @@
 use std::process::Command;
 use std::sync::Once;
 
+use futures::FutureExt;
 use quorate::{Consistency, Node, Reply, State};
 use serde::{Deserialize, Serialize};
 
@@ -457,15 +458,19 @@ fn the_change_feed_of_a_removed_embedded_node_ends_without_a_gap() {
     let set = changes.next().unwrap().unwrap();
     assert_eq!(set.changes[0].key.as_deref(), Some(&b"before"[..]));
 
-    // A node whose join a removal interrupts tries again.
+    // A node whose join a removal interrupts tries again. Its view lags, and may not list it yet.
     eventually("the join is complete", || {
-        leaves.cluster().members.iter().all(|member| member.voter)
+        let members = leaves.cluster().members;
+        members.iter().filter(|member| member.voter).count() == 2
     });
     let id = leaves.cluster().node_id.to_string();
     eventually("the removal", || {
         stays.execute(["RAFT", "REMOVEPEER", &id]).wait().is_ok()
     });
-    assert_eq!(changes.next(), None);
+    eventually("the end of the feed", || {
+        let next = changes.next_set().now_or_never();
+        next.inspect(|item| assert_eq!(*item, None)).is_some()
+    });
     eventually(
         "the refusal of a new feed",
         || matches!(leaves.changes(0), Err(quorate::Error::Unavailable(text)) if text.contains("removed")),
