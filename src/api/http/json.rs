@@ -214,6 +214,16 @@ mod tests {
     }
 
     #[test]
+    fn long_binary_data_is_encoded_across_the_steps() {
+        for length in (3070..3076).chain([6144, 10_000]) {
+            let bytes = Vec::from_iter((0..=255).rev().cycle().take(length));
+            let mut out = JsonText::default();
+            out.push_bytes(&bytes);
+            assert_eq!(parsed(out), from_bytes(bytes));
+        }
+    }
+
+    #[test]
     fn shared_values_without_escapes_are_not_copied() {
         let long = |end: &[u8]| [&[b'x'; 3000][..], end].concat();
         let values = [
