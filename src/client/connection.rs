@@ -124,8 +124,10 @@ pub struct Client {
     pub last_write_batch: u64,
     /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
     pub awaits_replicas: bool,
-    /// The next request waits for a `CLIENT PAUSE` to end, or for a starting node to load its ACL users.
+    /// The next request waits for an event that wakes no client, such as the end of a `CLIENT PAUSE`.
     pub is_postponed: bool,
+    /// The monotonic time until which an overrun eventual database delays the next request.
+    pub delayed_until_ms: Option<u64>,
     /// When the next request was first dispatched, if it had to wait.
     pub postponed_since: Option<Instant>,
     /// The reply slot whose request is being timed.

@@ -77,3 +77,11 @@ pub const EVENTUAL_TOMBSTONE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Nor may they take more than `maxmemory` divided by this.
 pub const EVENTUAL_TOMBSTONE_MEMORY_DIVISOR: u64 = 16;
+
+/// Writes are delayed while the tombstones that await other nodes exceed that limit by `maxmemory`, or else the
+/// machine's memory, divided by this. It grows with the memory, because so does the time that a comparison takes.
+pub const EVENTUAL_BACKLOG_MEMORY_DIVISOR: u64 = 32;
+
+/// That delay, for each command and for each of its keys.
+pub const EVENTUAL_WRITE_DELAY_MS: u64 = 100;
+pub const EVENTUAL_WRITE_DELAY_MS_PER_KEY: u64 = 1;

@@ -27,9 +27,8 @@
 //! *shared*, that is, covered or doubtful. That is also a part of its fingerprint, so the comparison before a drop
 //! brings a node the others' knowledge.
 //!
-//! Deletes of missing keys can outrun the comparisons, also without an outage, and `maxmemory` does not refuse them.
-//! Above twice the budget, their tombstones are therefore dropped once they are queued for the peers. A node that has
-//! such a key keeps its own tombstone, which spreads.
+//! Writes can outrun the comparisons, also without an outage. The excess that only waits for reachable members is the
+//! *backlog*. If that grows too large, all nodes delay their writes (`EventualState::must_delay`).
 
 use std::sync::Arc;
 
@@ -117,8 +116,10 @@ struct Pinned {
     unshared: Tally,
     covered_bytes: usize,
     doubtful_bytes: usize,
-    /// Some have not been compared with the reachable members.
-    has_uncompared: bool,
+    /// How much of those has not been compared with the reachable members.
+    uncompared_bytes: usize,
+    /// The size of the tombstones of expired keys, which wait only for their delivery.
+    undelivered_bytes: usize,
 }
 
 /// The size of some tombstones, and the lowest and highest of the timestamps by which they are dropped.
@@ -144,7 +145,9 @@ impl Tally {
 impl Pinned {
     fn add(&mut self, tombstone: &Tombstone, progress: &PeerProgress, now_ms: u64) {
         let (bytes, end) = (tombstone.bytes(), tombstone.stamps.deletion_stamp(now_ms));
-        self.has_uncompared |= end > progress.compared_with_reachable;
+        if end > progress.compared_with_reachable {
+            self.uncompared_bytes += bytes;
+        }
         match Sharing::of(tombstone, progress) {
             Sharing::Unshared => self.unshared.add(bytes, end),
             Sharing::Covered => self.covered_bytes += bytes,
@@ -193,10 +196,21 @@ impl Collector {
 
     /// Whether memory could be freed if this node compared its keys with the reachable members ahead of time.
     pub fn needs_comparison(&self) -> bool {
+        let pinned = &self.last_pinned;
         match self.progress.outage_start {
-            Stamp(0) => self.last_pinned.bytes() > self.budget_bytes / 2,
-            _ => self.last_pinned.bytes() > self.budget_bytes && self.last_pinned.has_uncompared,
+            Stamp(0) => pinned.bytes() > self.budget_bytes / 2,
+            _ => pinned.bytes() > self.budget_bytes && pinned.uncompared_bytes > 0,
         }
+    }
+
+    /// By how much the tombstones exceed their budget, unless waiting for the reachable members would free little.
+    pub fn backlog_bytes(&self) -> usize {
+        let pinned = &self.last_pinned;
+        let is_draining = self.progress.outage_start == Stamp(0)
+            || pinned.uncompared_bytes + pinned.undelivered_bytes > self.budget_bytes / 2;
+        // All cores read the sum, so it must not change with every write.
+        let step = (self.budget_bytes / 16).max(1);
+        usize::from(is_draining) * (self.excess_bytes - self.excess_bytes % step)
     }
 
     /// Whether the data of an expired key is kept, given the timestamp of its last change.
@@ -265,8 +279,9 @@ impl Replica {
         let tombstones = self.stats().tombstones;
         let collector = &mut self.collector;
         collector.progress = progress;
+        let calls_per_pass = if collector.backlog_bytes() > 0 { 8 } else { 64 };
         collector.visits_due =
-            (collector.visits_due + tombstones / 64).max(EVENTUAL_SWEEP_STEP_KEYS);
+            (collector.visits_due + tombstones / calls_per_pass).max(EVENTUAL_SWEEP_STEP_KEYS);
     }
 
     /// Adds a tombstone, which is kept while another node may have missed the delete. `previous` is the timestamp of
@@ -348,18 +363,6 @@ impl Replica {
             && (newest > covered && newest <= outage_start
                 || tombstone.is_shared
                 || (metadata.exposed_keys).contains_key(&Hash64::from_sort_key(position)))
-    }
-
-    /// Whether a tombstone is dropped without a comparison.
-    fn is_overrun_by(
-        &self,
-        metadata: &DatabaseMetadata,
-        (position, tombstone): (u64, &Tombstone),
-    ) -> bool {
-        self.collector.excess_bytes > self.collector.budget_bytes
-            && tombstone.data_stamp == Stamp(0)
-            && self.unsent_keys.is_empty()
-            && !(metadata.dirty_keys).contains(&Hash64::from_sort_key(position))
     }
 
     /// The timestamp of a tombstone's data, if the other nodes must treat that as shared.
@@ -447,7 +450,7 @@ impl Replica {
                     released.extend((!is_kept).then_some(position));
                 }
                 Verdict::Pinned => pinned.add(tombstone, &self.collector.progress, now_ms),
-                Verdict::Kept => {}
+                Verdict::Kept => pinned.undelivered_bytes += tombstone.bytes(),
             }
         }
         let metadata = &mut self.metadata_by_db[db];
@@ -492,9 +495,6 @@ impl Replica {
             (true, false) if is_droppable => Verdict::Remove(self.covered_until()),
             (true, false) => Verdict::Kept,
             _ if !self.peers_read_history => Verdict::Pinned,
-            _ if self.is_overrun_by(metadata, (position, tombstone)) => {
-                Verdict::Drop(Stamp::default())
-            }
             _ => self.collector.judge_pinned(tombstone, end),
         }
     }

@@ -3,33 +3,56 @@
 //! Writes to these databases bypass Raft: nodes sync them directly with each other. That sync runs on the *Raft core*,
 //! the core that runs the node's Raft group.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::ErrorCode;
 use crate::base::layout::Layout;
-use crate::base::limits::EVENTUAL_FINAL_SYNC_STALL_MS;
+use crate::base::limits::{
+    EVENTUAL_FINAL_SYNC_STALL_MS, EVENTUAL_WRITE_DELAY_MS, EVENTUAL_WRITE_DELAY_MS_PER_KEY,
+};
 use crate::base::metrics::Fields;
 use crate::catalog::{Catalog, CatalogChange, Feature};
-use crate::client::DirectCommands;
+use crate::client::{Client, DirectCommands};
 use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
-use crate::net::resp::{Args, Error, Failure};
+use crate::net::resp::{Args, Error, Failure, Reply};
 use crate::rt::mesh::Outbox;
 use crate::rt::per_core::PerCore;
-use crate::shard::Shard;
+use crate::shard::{Caller, Shard};
 
 use super::deleted_keys::DeletedKeys;
 use super::host::Message;
 use super::model::Stamp;
+use super::order::{CommandOrder, Ticket};
 use super::replica::{Replica, ReplicaStats};
 use super::sync::{PeerSync, SyncStatus};
 
 const LOADING_MESSAGE: &str =
     "this node is waiting for the initial sync of its eventual databases from another node";
+
+/// What the cores of a node share.
+pub struct Shared {
+    deleted_keys: Arc<DeletedKeys>,
+    /// Its commands are encoded like those in the Raft log (`command::mutation`).
+    pub(super) order: CommandOrder<(Vec<u8>, Caller)>,
+    /// The sum of the cores' `backlog_bytes`.
+    backlog_bytes: AtomicUsize,
+}
+
+impl Shared {
+    pub fn new(cores: usize) -> Shared {
+        Shared {
+            deleted_keys: Arc::default(),
+            order: CommandOrder::new(cores),
+            backlog_bytes: AtomicUsize::new(0),
+        }
+    }
+}
 
 /// One core's replica of the eventual databases, its sync status, and its queues to and from other cores.
 pub struct EventualState {
@@ -43,7 +66,7 @@ pub struct EventualState {
     pub(super) replica: Option<Box<Replica>>,
     /// The sync with other nodes. `None` except on the Raft core of a cluster.
     pub(super) sync: Option<Rc<PeerSync>>,
-    deleted_keys: Arc<DeletedKeys>,
+    pub(super) shared: Arc<Shared>,
     pub(super) status: SyncStatus,
     /// When the status last arrived, on the monotonic clock.
     status_received_ms: u64,
@@ -51,12 +74,18 @@ pub struct EventualState {
     pub(super) outbox: PerCore<DirectCommands>,
     /// Commands received from other cores that have not run yet.
     pub(super) inbox: VecDeque<DirectCommands>,
+    /// The replies to the parts of multi-shard commands that have run, until their requests arrive.
+    pub(super) part_replies: BTreeMap<Ticket, Reply<'static>>,
     /// The monotonic time at which changes are next pushed to peers.
     pub(super) next_push_ms: u64,
     /// When the last round of pushes started.
     pub(super) round_start: Stamp,
     /// Memory use is above the limit, and this core can evict nothing.
     pub(super) is_memory_full: bool,
+    /// This core's share of the node's backlog of tombstones.
+    backlog_bytes: usize,
+    /// Writes add tombstones faster than this node can collect them.
+    pub(super) is_overrun: bool,
 }
 
 /// An [`EventualState`] together with what it needs to run commands or change keys: its core (`host`), the catalog
@@ -77,10 +106,10 @@ impl EventualState {
         layout: Layout,
         seed: u64,
         sync: Option<Rc<PeerSync>>,
-        deleted_keys: Arc<DeletedKeys>,
+        shared: Arc<Shared>,
     ) -> EventualState {
         if let Some(sync) = &sync {
-            sync.attach(deleted_keys.clone());
+            sync.attach(shared.deleted_keys.clone());
         }
         EventualState {
             core,
@@ -89,14 +118,17 @@ impl EventualState {
             database_mask: 0,
             replica: None,
             sync,
-            deleted_keys,
+            shared,
             status: SyncStatus::default(),
             status_received_ms: 0,
             outbox: PerCore::new(layout.cores),
             inbox: VecDeque::new(),
+            part_replies: BTreeMap::new(),
             next_push_ms: 0,
             round_start: Stamp::default(),
             is_memory_full: false,
+            backlog_bytes: 0,
+            is_overrun: false,
         }
     }
 
@@ -141,14 +173,15 @@ impl EventualState {
             sync.set_enabled(self.is_enabled());
         }
         if !self.is_enabled() {
-            self.deleted_keys.clear();
+            self.shared.deleted_keys.clear();
+            self.set_backlog(0, 0);
         }
         let Some(shard) = shard.filter(|_| self.is_enabled()) else {
             self.replica = None;
             return;
         };
         let place = (shard.id(), shard.shards());
-        let new = || Replica::new(place, self.seed, self.deleted_keys.clone()).into();
+        let new = || Replica::new(place, self.seed, self.shared.deleted_keys.clone()).into();
         let replica = self.replica.get_or_insert_with(new);
         replica.set_databases(databases);
         replica.set_sync_status(true, Stamp::default(), Stamp::default());
@@ -180,6 +213,7 @@ impl EventualState {
                         status.cluster_purge_watermark,
                     );
                     replica.set_peer_progress(status.progress);
+                    replica.rank = status.rank;
                 }
             }
         }
@@ -269,6 +303,42 @@ impl EventualState {
         is_oom.then(|| Error::OUT_OF_MEMORY.into())
     }
 
+    /// Publishes this core's backlog of tombstones, and compares the node's with its limit.
+    pub(super) fn set_backlog(&mut self, bytes: usize, node_bytes_max: usize) {
+        let total = &self.shared.backlog_bytes;
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.backlog_bytes, bytes));
+        if change != 0 {
+            total.fetch_add(change, Relaxed);
+        }
+        let is_overrun = total.load(Relaxed) > node_bytes_max;
+        if std::mem::replace(&mut self.is_overrun, is_overrun) != is_overrun {
+            // The peers learn of it with the push.
+            self.next_push_ms = 0;
+        }
+    }
+
+    #[inline]
+    fn delays_writes(&self) -> bool {
+        self.is_overrun || self.status.is_peer_overrun
+    }
+
+    /// Whether a client's command must wait, because this node or a peer cannot collect tombstones fast enough. Any
+    /// write can leave one, if only by an expiry. The wait is limited, since a broken link can stall the collection.
+    #[inline]
+    pub fn must_delay(&self, client: &mut Client, spec: &Spec, args: Args<'_>) -> bool {
+        if !self.delays_writes() || !spec.writes() || !spec.has_keys() {
+            return false;
+        }
+        let now_ms = clock::monotonic_ms();
+        let until_ms = *client.delayed_until_ms.get_or_insert_with(|| {
+            let mut keys = 0;
+            spec.for_each_key(args, |_| keys += 1);
+            now_ms + EVENTUAL_WRITE_DELAY_MS + keys * EVENTUAL_WRITE_DELAY_MS_PER_KEY
+        });
+        client.is_postponed = now_ms < until_ms;
+        client.is_postponed
+    }
+
     /// The keys of a database, if it is eventual.
     pub fn keyspace_of(&self, db: usize) -> Option<&Keyspace> {
         let replica = self
@@ -289,7 +359,7 @@ impl EventualState {
     /// The `INFO` fields of the sync between nodes. Empty except on the Raft core.
     pub fn sync_info_fields(&self) -> Fields {
         let sync = self.sync.as_ref().filter(|_| self.is_enabled());
-        sync.map_or(Vec::new(), |sync| sync.info_fields())
+        sync.map_or(Vec::new(), |sync| sync.info_fields(self.delays_writes()))
     }
 }
 
@@ -346,8 +416,9 @@ mod tests {
         let mut catalog = Catalog::default();
         let change = CatalogChange::from_settings(&settings);
         catalog.apply_change(change).unwrap();
+        let shared = Arc::new(Shared::new(2));
         let [mut raft_core, mut late] = [0, 1]
-            .map(|core| EventualState::new(core, Layout::new(2, false), 0, None, Arc::default()));
+            .map(|core| EventualState::new(core, Layout::new(2, false), 0, None, shared.clone()));
         raft_core.on_catalog_change(&catalog, None);
         raft_core.tick(false, &mut late);
         late.on_catalog_change(&catalog, None);

@@ -17,6 +17,7 @@ use crate::rt::mesh::Outbox;
 use crate::shard::Caller;
 
 use super::merging::SyncRequest;
+use super::order::Ticket;
 use super::sync::{CoreChanges, SyncStatus};
 
 /// The services that a core provides to its replica: metrics, keyspace notifications, client-side caching invalidation,
@@ -77,9 +78,8 @@ pub enum Message {
 /// A request to one core's replica.
 #[derive(Debug, Clone)]
 pub enum ReplicaRequest {
-    /// The subrequest of a multi-shard command that the receiving core runs, encoded like a command in the Raft log
-    /// (`command::mutation`).
-    Command(Vec<u8>, Caller),
+    /// Asks for the reply to the receiving core's part of a multi-shard command (`order.rs`).
+    Command(Ticket),
     /// A request from the task that synchronizes this node with other nodes.
     PeerSync(SyncRequest),
 }
@@ -87,7 +87,7 @@ pub enum ReplicaRequest {
 /// The response to a [`ReplicaRequest`].
 #[derive(Debug)]
 pub enum ReplicaResponse {
-    /// The index of the responding core, and its reply to the subrequest.
+    /// The index of the responding core, and its reply to its part.
     Command(usize, Reply<'static>),
     /// The encoded key summaries or records for the synchronization task.
     PeerSync(Vec<u8>),

@@ -6,8 +6,9 @@ use std::rc::Rc;
 
 use crate::base::clock;
 use crate::base::limits::{
-    EVENTUAL_HEARTBEAT_MS, EVENTUAL_MEMORY_RESERVE_DIVISOR, EVENTUAL_REPLICATION_STEP_BYTES,
-    EVENTUAL_TOMBSTONE_BYTES_MAX, EVENTUAL_TOMBSTONE_MEMORY_DIVISOR, EXPIRE_SCAN_KEYS,
+    EVENTUAL_BACKLOG_MEMORY_DIVISOR, EVENTUAL_HEARTBEAT_MS, EVENTUAL_MEMORY_RESERVE_DIVISOR,
+    EVENTUAL_REPLICATION_STEP_BYTES, EVENTUAL_TOMBSTONE_BYTES_MAX,
+    EVENTUAL_TOMBSTONE_MEMORY_DIVISOR, EXPIRE_SCAN_KEYS,
 };
 use crate::client::INTERNAL_CLIENT;
 use crate::rt::memory;
@@ -31,6 +32,7 @@ impl<H: Host> EventualRunner<'_, H> {
         let limit = self.config.memory_bytes_max(memory::total_bytes());
         let in_use = self.host.used_bytes(|| self.state.stats().bytes);
         let is_nearly_full = limit > 0 && in_use > limit - limit / EVICTION_HEADROOM_DIVISOR;
+        self.update_backlog(limit);
         let Some(replica) = &mut self.state.replica else {
             return false;
         };
@@ -49,6 +51,18 @@ impl<H: Host> EventualRunner<'_, H> {
         let is_push_due = clock::monotonic_ms() >= self.state.next_push_ms;
         let has_unsent = is_push_due && self.send_changed_keys();
         budget == 0 || is_collecting || is_sweeping || is_evicting || has_unsent
+    }
+
+    /// Decides whether the node is overrun by tombstones, given `maxmemory`.
+    fn update_backlog(&mut self, limit: u64) {
+        let memory_bytes = match limit {
+            0 => memory::total_bytes(),
+            limit => limit,
+        };
+        let bytes_max = (memory_bytes / EVENTUAL_BACKLOG_MEMORY_DIVISOR) as usize;
+        let replica = self.state.replica.as_ref();
+        let bytes = replica.map_or(0, |replica| replica.collector.backlog_bytes());
+        self.state.set_backlog(bytes, bytes_max);
     }
 
     /// Evicts the oldest keys, if `maxmemory-policy` allows it. Returns whether any memory was freed.
@@ -104,7 +118,11 @@ impl<H: Host> EventualRunner<'_, H> {
         let has_more = replica.encode_changed_keys(EVENTUAL_REPLICATION_STEP_BYTES, &mut records);
         if !has_more {
             let monotonic_ms = clock::monotonic_ms();
-            self.state.next_push_ms = monotonic_ms + self.config.eventual_sync_ms();
+            let interval_ms = match self.state.is_overrun {
+                true => self.config.eventual_sync_ms().min(EVENTUAL_HEARTBEAT_MS),
+                false => self.config.eventual_sync_ms(),
+            };
+            self.state.next_push_ms = monotonic_ms + interval_ms;
             // Resend each database's floor (the timestamp up to which it was flushed or evicted) once per heartbeat
             // interval, in case a peer has missed it.
             has_floors |= monotonic_ms / EVENTUAL_HEARTBEAT_MS
@@ -123,6 +141,7 @@ impl<H: Host> EventualRunner<'_, H> {
             needs_comparison: replica.collector.needs_comparison(),
             is_over_budget: replica.collector.excess_bytes > 0,
             is_memory_full: self.state.is_memory_full,
+            is_overrun: self.state.is_overrun,
         };
         let message = Message::ChangedKeys(changed.into());
         self.host.send(self.state.layout.raft_core, message);
@@ -132,7 +151,6 @@ impl<H: Host> EventualRunner<'_, H> {
     /// Serves a sync request from this core's replica.
     pub(super) fn serve_sync_request(&mut self, request: &SyncRequest) -> Vec<u8> {
         let now_ms = self.now_ms;
-        let events = self.host.wanted_events();
         let mut response = Vec::new();
         let Some(replica) = &mut self.state.replica else {
             return response;
@@ -153,18 +171,35 @@ impl<H: Host> EventualRunner<'_, H> {
                 );
             }
             SyncRequest::MergeRecords(records, sender_current_until) => {
-                match replica.merge_records(records, *sender_current_until, now_ms, events) {
-                    Ok(changes) => self.host.notify_changes(&changes),
-                    Err(error) => {
-                        tracing::error!(
-                            "eventual databases: malformed record from a peer: {}",
-                            error.0
-                        );
-                    }
-                }
+                self.merge(records, *sender_current_until);
             }
         }
         response
+    }
+
+    /// Merges the records of a peer, which has all deletes up to `sender_current_until`.
+    fn merge(&mut self, records: &[u8], sender_current_until: Stamp) {
+        let (now_ms, replica) = (self.now_ms, self.state.replica.as_ref());
+        let records = match replica.map(|replica| replica.decode_records(records)) {
+            Some(Ok(records)) => records,
+            Some(Err(error)) => {
+                return tracing::error!(
+                    "eventual databases: malformed record from a peer: {}",
+                    error.0
+                );
+            }
+            None => return,
+        };
+        let all = records.iter().map(|record| record.state.stamps);
+        let stamps = all.map(|one| (one.newest_stamp.max(one.write_stamp)).unless_ahead_of(now_ms));
+        // A merge may add a delete just after those timestamps or after an expiry, and then an expiry change.
+        let newest = (stamps.fold(Stamp::from_unix_ms(now_ms), Stamp::max).next()).next();
+        self.take_turn(|_| newest);
+        if let Some(replica) = &mut self.state.replica {
+            let events = self.host.wanted_events();
+            let changes = replica.merge_records(records, sender_current_until, now_ms, events);
+            self.host.notify_changes(&changes);
+        }
     }
 
     /// On the core that runs Raft: forwards the pending sync requests to all cores, and gathers their responses.

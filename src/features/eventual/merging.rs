@@ -268,24 +268,28 @@ impl Replica {
         }
     }
 
-    /// Merges the records of another node, which has all deletes up to `sender_current_until`. Returns the resulting
-    /// key changes whose event type is in `events`.
+    /// Decodes those of another node's records that concern this replica.
     ///
     /// # Errors
-    /// The records are malformed. Nothing is changed.
+    /// The records are malformed.
+    pub fn decode_records<'r>(&self, bytes: &'r [u8]) -> Result<Vec<Record<'r>>, DeserializeError> {
+        let (shard, shards) = self.shard_index_and_count;
+        record::decode_records(bytes, |slot, db| {
+            let owns_slot = shards == 1 || shard_of(slot, shards) == shard;
+            owns_slot && self.database_mask >> db & 1 != 0
+        })
+    }
+
+    /// Merges the records of another node, which has all deletes up to `sender_current_until`. Returns the resulting
+    /// key changes whose event type is in `events`.
     pub fn merge_records(
         &mut self,
-        records: &[u8],
+        records: Vec<Record<'_>>,
         sender_current_until: Stamp,
         now_ms: u64,
         events: EventSet,
-    ) -> Result<Vec<Change>, DeserializeError> {
-        let ((shard, shards), databases) = (self.shard_index_and_count, self.database_mask);
-        let is_local = |slot, db| {
-            let owns_slot = shards == 1 || shard_of(slot, shards) == shard;
-            owns_slot && databases >> db & 1 != 0
-        };
-        let records = record::decode_records(records, is_local)?;
+    ) -> Vec<Change> {
+        let databases = self.database_mask;
         self.sink.set_filter(events);
         for record in records {
             let hash = match record.subject {
@@ -301,7 +305,7 @@ impl Replica {
             self.merge_record(record, hash, sender_current_until, now_ms);
             self.merge_sharing(db.into(), hash, shared_stamp);
         }
-        Ok(self.sink.take())
+        self.sink.take()
     }
 
     /// Adopts what the sender knows of the data behind a tombstone, and answers if this node knows more.

@@ -8,7 +8,8 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `databases.rs`, `host.rs` | one core's state, and its interface to the node |
-//! | `routing.rs`, `maintenance.rs` | routing of client commands to cores; background work |
+//! | `routing.rs`, `order.rs` | routing of client commands to cores; the order of those that span shards |
+//! | `maintenance.rs` | background work |
 //! | `model/` | the CRDT of one key |
 //! | `replica.rs`, `metadata.rs`, `merging.rs` | how a replica stores, changes and merges those states |
 //! | `gc.rs`, `tombstones.rs`, `collection.rs`, `deleted_keys.rs` | expiry and eviction; tombstones and their collection |
@@ -21,6 +22,7 @@
 //! - No write is rejected that the node has not had before, unless it is below the floor.
 //! - An expiry is no delete. It leaves a tombstone too, which a renewal on another node overrides.
 //! - A write's timestamp exceeds every timestamp that its node has seen for the key, despite clock skew.
+//! - A command has one timestamp. Two that write several keys, and share one, never have the same.
 //! - Writes to an eventual database never enter the Raft log, and never wait for Raft.
 //!
 //! `command/eventual.rs` decides which commands are allowed, because scripts need that check too.
@@ -34,6 +36,7 @@ mod maintenance;
 mod merging;
 mod metadata;
 mod model;
+mod order;
 mod record;
 mod replica;
 mod routing;
@@ -42,8 +45,7 @@ mod sync;
 mod tests;
 mod tombstones;
 
-pub use databases::{EventualRunner, EventualState, plan_config_change};
-pub use deleted_keys::DeletedKeys;
+pub use databases::{EventualRunner, EventualState, Shared, plan_config_change};
 pub use host::{Host, Message, ReplicaRequest, ReplicaResponse, ResponseJoin};
 pub use replica::ReplicaStats;
 pub use routing::{
@@ -52,5 +54,6 @@ pub use routing::{
 pub use sync::PeerSync;
 
 use collection::PeerProgress;
+use deleted_keys::DeletedKeys;
 use merging::{KeySummary, SyncRequest, decode_summaries};
-use model::Stamp;
+use model::{Rank, Stamp};

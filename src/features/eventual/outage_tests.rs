@@ -269,23 +269,19 @@ fn nodes_agree_on_the_newest_data_that_an_unreachable_member_may_have() {
 }
 
 #[test]
-fn deletes_of_missing_keys_do_not_outrun_the_comparisons() {
+fn tombstones_that_await_reachable_members_are_a_backlog() {
     for has_outage in [false, true] {
-        let mut outage = Outage::after(&["set old v"], &[]);
-        if !has_outage {
-            outage.progress.outage_start = Stamp(0);
+        for command in ["del x#", "set x# v px 1"] {
+            let mut outage = Outage::after(&[], &[]);
+            if !has_outage {
+                outage.progress.outage_start = Stamp(0);
+            }
+            outage.progress.compared_with_reachable = outage.progress.compared_until;
+            outage.progress.delivered_to_reachable = outage.progress.compared_until;
+            assert_eq!(outage.churn(&[command], 6000), 6000);
+            let collector = &outage.cluster.nodes[0].replicas[0].collector;
+            assert!(collector.backlog_bytes() > 30 * BUDGET_BYTES, "{command}");
         }
-        outage.progress.compared_with_reachable = outage.progress.compared_until;
-        outage.cluster.run(0, "del old");
-        assert_eq!(outage.churn(&["del x#"], 6000), 6001);
-        assert!(
-            outage.cluster.nodes[0].replicas[0]
-                .collector
-                .needs_comparison()
-        );
-        outage.cluster.take_changes(0);
-        assert!(outage.churn(&[], 0) < 320);
-        outage.heal_and_expect(&[("old", None)]);
     }
 }
 
@@ -295,11 +291,9 @@ fn tombstones_that_no_comparison_would_free_ask_for_none() {
     let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
     outage.progress.lacks_quorum = true;
     assert_eq!(outage.churn(&["del old#"], 1000), 1000);
-    assert!(
-        !outage.cluster.nodes[0].replicas[0]
-            .collector
-            .needs_comparison()
-    );
+    let collector = &outage.cluster.nodes[0].replicas[0].collector;
+    assert!(!collector.needs_comparison());
+    assert_eq!(collector.backlog_bytes(), 0);
 }
 
 #[test]

@@ -24,7 +24,7 @@ use super::Stamp;
 use super::collection::Collector;
 use super::deleted_keys::DeletedKeys;
 use super::metadata::{Counter, DatabaseMetadata, KeyMeta};
-use super::model::{CounterContribution, CrdtState, KeyStamps, Run};
+use super::model::{CounterContribution, CrdtState, KeyStamps, Rank, Run};
 use super::tombstones::{ExpiredData, Tombstones};
 
 /// The key events that require an update of the CRDT metadata.
@@ -63,8 +63,7 @@ pub struct Replica {
     pub(super) unsent_keys: Vec<(u8, Hash64)>,
     /// Which databases are eventual: bit n for database n.
     pub(super) database_mask: u16,
-    /// The floor that the running `FLUSHDB` sets. If it is 0, the flush uses a timestamp that covers all existing keys.
-    flush_floor: Stamp,
+    pub(super) rank: Rank,
     /// Receives the catalog changes of a command, such as a newly cached script. They are discarded.
     changed_catalog: Option<Arc<Catalog>>,
     /// The key events that the running command has caused.
@@ -308,7 +307,7 @@ impl Replica {
             has_new_floor: false,
             unsent_keys: Vec::new(),
             database_mask: 0,
-            flush_floor: Stamp::default(),
+            rank: Rank::default(),
             changed_catalog: None,
             recorded_events: Vec::new(),
             key_updates: Vec::new(),
@@ -380,20 +379,18 @@ impl Replica {
             .max(self.purge_watermark);
     }
 
-    /// Runs a command on this shard's keys. Passes the reply to `on_reply` and the changes to `listener`.
+    /// Runs a command on this shard's keys, with the timestamp that [`Replica::prepare`] has just returned for it.
+    /// Passes the reply to `on_reply` and the changes to `listener`.
     #[inline]
     pub fn run<L: Listener>(
         &mut self,
         request: Request<'_>,
+        stamp: Stamp,
         catalog: &Catalog,
         listener: &mut L,
         on_reply: impl FnOnce(&mut L, &Reply<'_>),
     ) {
         let (db, args) = (request.db, request.args);
-        let stamp = match request.spec.flags.has(Flags::READONLY) {
-            true => Stamp::default(),
-            false => self.prepare_write(request.spec, db, args, request.now_ms),
-        };
         let mut context = Context {
             dataset: Dataset::new(
                 &mut self.keyspace,
@@ -451,18 +448,6 @@ impl Replica {
         }
     }
 
-    /// The floor that all shards of this node use for a `FLUSHDB` at `now_ms`.
-    pub fn choose_flush_floor(&self, db: u8, now_ms: u64) -> Stamp {
-        let (now, newest) = (
-            Stamp::from_unix_ms(now_ms).with_max_logical_counter(),
-            self.metadata_by_db[usize::from(db)].newest_stamp,
-        );
-        match newest > now.plus_one_second() {
-            true => now,
-            false => now.max(newest),
-        }
-    }
-
     /// Like [`Replica::run`], for a `FLUSHDB` that deletes all data up to the timestamp `floor`.
     pub fn run_flush<L: Listener>(
         &mut self,
@@ -473,12 +458,9 @@ impl Replica {
         on_reply: impl FnOnce(&mut L, &Reply<'_>),
     ) {
         let db = request.db;
-        // Keys with timestamps far above the floor were written by a node whose clock ran ahead. The floor does not
-        // cover them, so each needs a tombstone.
+        // Keys above the floor were written by a node whose clock ran ahead. Each needs a tombstone.
         let mut ahead = Vec::new();
-        if self.has_peers
-            && self.metadata_by_db[usize::from(db)].newest_stamp > floor.plus_one_second()
-        {
+        if self.has_peers && self.metadata_by_db[usize::from(db)].newest_stamp > floor {
             let entries = self.keyspace.db(db.into()).table().iter();
             for entry in entries.filter(|entry| entry.version() > floor.0) {
                 let deleted = CrdtState::from_deletion_stamp(Stamp(entry.version()).next());
@@ -486,9 +468,7 @@ impl Replica {
                 ahead.push((self.hasher.hash(key), slot_of(key), deleted.stamps));
             }
         }
-        self.flush_floor = floor;
-        self.run(request, catalog, listener, on_reply);
-        self.flush_floor = Stamp::default();
+        self.run(request, floor, catalog, listener, on_reply);
         if self.metadata_by_db[usize::from(db)].floor < floor {
             // The database was empty, so no flush event raised the floor.
             self.on_flush(db, floor);
@@ -500,9 +480,25 @@ impl Replica {
     }
 
     /// Saves the current state of the keys that a command may write. Returns the command's timestamp, which is newer
-    /// than any timestamp of those keys.
+    /// than any timestamp of those keys, or zero for a read. A part of a multi-shard command has the `agreed` one,
+    /// unless a wrong clock has put a key ahead of that.
     #[inline]
-    fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
+    pub fn prepare(&mut self, request: &Request<'_>, agreed: Option<Stamp>) -> Stamp {
+        match request.spec.flags.has(Flags::READONLY) {
+            true => Stamp::default(),
+            false => self.prepare_write(request, agreed),
+        }
+    }
+
+    #[inline]
+    fn prepare_write(&mut self, request: &Request<'_>, agreed: Option<Stamp>) -> Stamp {
+        let Request {
+            spec,
+            db,
+            args,
+            now_ms,
+            ..
+        } = *request;
         if self.metadata_by_db[usize::from(db)].sweep_cursor.is_some() {
             self.sweep_command_keys(spec, db, args, now_ms);
         }
@@ -516,11 +512,9 @@ impl Replica {
         let mut stamp = Stamp::from_unix_ms(now_ms).max(cluster_forgotten.next());
         if !spec.has_keys() {
             // The timestamp of a flush must be at least as new as the keys that it removes.
-            return match self.flush_floor {
-                Stamp(0) => stamp.max(metadata.newest_stamp),
-                floor => floor,
-            };
+            return stamp.max(metadata.newest_stamp);
         }
+        let mut newest = cluster_forgotten;
         let mut updates = std::mem::take(&mut self.key_updates);
         updates.clear();
         spec.for_each_key(args, |arg_index| {
@@ -539,7 +533,7 @@ impl Replica {
                 true => stamps.deletion_stamp(now_ms).max(forgotten).next(),
                 false => Stamp::default(),
             };
-            stamp = stamp.max(stamps.newest_stamp).max(deletion_cutoff).next();
+            (newest, stamp) = (newest.max(stamps.newest_stamp), stamp.max(deletion_cutoff));
             updates.push(KeyUpdate {
                 hash,
                 slot: 0,
@@ -555,12 +549,15 @@ impl Replica {
                 increment_sum: 0,
             });
         });
+        stamp = stamp.max(newest).next();
         if updates.len() > 1 {
+            stamp = stamp.rounded_up_for(self.rank);
             updates.sort_unstable_by_key(|update| update.hash.sort_key());
             updates.dedup_by_key(|update| update.hash);
         }
         self.key_updates = updates;
-        stamp
+        // Such a command sets or deletes its keys, so it needs no room for a `deletion_cutoff`.
+        agreed.filter(|agreed| *agreed > newest).unwrap_or(stamp)
     }
 
     /// Updates the metadata from the events recorded for the command that just ran, whose timestamp is `stamp`.

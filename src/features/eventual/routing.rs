@@ -1,6 +1,6 @@
 //! Routes a command on an eventually consistent database to the core that owns its keys, bypassing the Raft log.
 //!
-//! A multi-shard command is sent to the cores as one subrequest each, and their responses are combined into one reply.
+//! A multi-shard command is divided into one part per core (`order.rs`), and their replies are combined.
 
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{
@@ -16,7 +16,7 @@ use crate::shard::{Caller, CallerPath};
 use super::databases::EventualRunner;
 use super::host::{Host, ReplicaRequest, ReplicaResponse, ResponseJoin};
 use super::model::Stamp;
-use super::replica;
+use super::replica::{self, Replica};
 
 /// Which cores have the keys of a command.
 enum TargetCores {
@@ -33,6 +33,8 @@ const CROSS_SLOT: Error = Error::from_static(
     "CROSSSLOT Keys in request don't hash to the same slot: in an eventual database, scripts, custom commands and \
      MSETNX need that",
 );
+
+const NO_REPLICA: Error = Error::from_static("ERR this core has no part of the database");
 
 pub const WATCH_UNSUPPORTED: Error = Error::from_static(
     "ERR WATCH is refused in an eventual database: other nodes may write at the same moment. Use a database \
@@ -54,7 +56,7 @@ pub const CONSISTENCY_UNSUPPORTED: Error = Error::from_static(
      node's copy. Use a database with a log",
 );
 
-/// Multi-key commands that treat each key independently, so they can run as one subrequest per core.
+/// Multi-key commands that treat each key independently, so they can run as one part per core.
 const MULTI_SHARD_COMMANDS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 impl<H: Host> EventualRunner<'_, H> {
@@ -80,7 +82,7 @@ impl<H: Host> EventualRunner<'_, H> {
             TargetCores::CrossSlot => return Err(CROSS_SLOT),
             _ if client.has_remote_request_in_flight() => return Ok(Flow::Retry),
             several => {
-                // Only this core's subrequest is timed.
+                // Only this core's part is timed.
                 let timing = self.host.start_nested(spec, args);
                 let scattered = match several {
                     TargetCores::PerKey(cores) => self.scatter_by_key(client, request, cores),
@@ -149,13 +151,14 @@ impl<H: Host> EventualRunner<'_, H> {
             user: login.user().filter(|_| !login.is_unrestricted()).cloned(),
             is_memory_full: self.state.is_out_of_memory(),
         };
+        let stamp = self.take_turn(|replica| replica.prepare(&command, None));
         let Some(replica) = &mut self.state.replica else {
             return;
         };
         let (timing, mut error) = (self.host.start_nested(spec, args), None);
         let mut reply_bytes = 0;
         self.host.set_caller(&caller);
-        replica.run(command, self.catalog, &mut self.host, |_, reply| {
+        replica.run(command, stamp, self.catalog, &mut self.host, |_, reply| {
             if let Reply::Error(message) = reply {
                 error = Some(message.0.clone());
             }
@@ -173,6 +176,30 @@ impl<H: Host> EventualRunner<'_, H> {
             },
             &client.session,
         );
+    }
+
+    /// Runs the queued parts of multi-shard commands, which come first, and publishes the timestamp of this core's next
+    /// step. `prepare` chooses that, and is called again if parts have run since.
+    #[inline]
+    pub(super) fn take_turn(&mut self, mut prepare: impl FnMut(&mut Replica) -> Stamp) -> Stamp {
+        loop {
+            let replica = self.state.replica.as_deref_mut();
+            let stamp = replica.map(&mut prepare).unwrap_or_default();
+            // The timestamps of a wrong clock must not spread to other keys.
+            let published = stamp.unless_ahead_of(self.now_ms);
+            if self.state.shared.order.publish(self.state.core, published) {
+                return stamp;
+            }
+            self.run_queued_parts();
+        }
+    }
+
+    fn run_queued_parts(&mut self) {
+        for part in self.state.shared.order.take(self.state.core) {
+            let (command, caller) = &part.command;
+            let reply = self.run_encoded(command, caller, Some(part.stamp));
+            self.state.part_replies.insert(part.ticket, reply);
+        }
     }
 
     /// Queues a command for another core.
@@ -212,17 +239,22 @@ impl<H: Host> EventualRunner<'_, H> {
                     mutation::parse_header(commands).map_or(commands.len(), |header| header.length);
                 let (command, rest) = commands.split_at(length);
                 commands = rest;
-                let result = self.run_encoded(command, caller, true);
+                let result = self.run_encoded(command, caller, None);
                 reply(&mut self.host, caller, &result);
             }
         }
     }
 
-    /// Serves this core's subrequest of a scatter-gather request.
+    /// Serves this core's share of a scatter-gather request.
     pub fn serve(&mut self, request: &ReplicaRequest) -> ReplicaResponse {
         match request {
-            ReplicaRequest::Command(command, caller) => {
-                ReplicaResponse::Command(self.state.core, self.run_encoded(command, caller, false))
+            ReplicaRequest::Command(ticket) => {
+                if !self.state.part_replies.contains_key(ticket) {
+                    self.run_queued_parts();
+                }
+                let reply = self.state.part_replies.remove(ticket);
+                let reply = reply.expect("a part is queued before its request is sent");
+                ReplicaResponse::Command(self.state.core, reply)
             }
             ReplicaRequest::PeerSync(sync_request) => {
                 ReplicaResponse::PeerSync(self.serve_sync_request(sync_request))
@@ -230,13 +262,13 @@ impl<H: Host> EventualRunner<'_, H> {
         }
     }
 
-    /// Runs an encoded command on this core's replica. `is_single_shard` is false for a subrequest of a multi-shard
-    /// command.
+    /// Runs an encoded command on this core's replica. A part of a multi-shard command has that command's timestamp,
+    /// `agreed`.
     fn run_encoded(
         &mut self,
         command: &[u8],
         caller: &Caller,
-        is_single_shard: bool,
+        agreed: Option<Stamp>,
     ) -> Reply<'static> {
         let mut spans = Vec::new();
         let found = mutation::parse_header(command).and_then(|header| {
@@ -245,13 +277,9 @@ impl<H: Host> EventualRunner<'_, H> {
         });
         let now_ms = self.now_ms;
         let is_memory_full = self.state.is_out_of_memory();
-        let (Some((header, spec, args)), Some(replica)) = (found, &mut self.state.replica) else {
-            return Reply::Error(Error::from_static(
-                "ERR this core has no part of the database",
-            ));
+        let Some((header, spec, args)) = found else {
+            return Reply::Error(NO_REPLICA);
         };
-        let floor = decode_floor(spec, args);
-        let args = if floor.is_some() { no_args() } else { args };
         let request = replica::Request {
             spec,
             db: header.db,
@@ -261,21 +289,28 @@ impl<H: Host> EventualRunner<'_, H> {
             user: mutation::user(command, header).map(|name| user_or_deny_all(self.catalog, name)),
             is_memory_full,
         };
+        let stamp = match (agreed, &mut self.state.replica) {
+            (Some(_), Some(replica)) => replica.prepare(&request, agreed),
+            _ => self.take_turn(|replica| replica.prepare(&request, None)),
+        };
+        let Some(replica) = &mut self.state.replica else {
+            return Reply::Error(NO_REPLICA);
+        };
         let (timing, mut result) = (self.host.start_nested(spec, args), Reply::Null);
         self.host.set_caller(caller);
         let on_reply = |_: &mut H, reply: &Reply<'_>| result = reply.clone().into_owned();
-        match floor {
+        match agreed.filter(|_| is_flush(spec)) {
             Some(floor) => {
                 replica.run_flush(request, floor, self.catalog, &mut self.host, on_reply)
             }
-            None => replica.run(request, self.catalog, &mut self.host, on_reply),
+            None => replica.run(request, stamp, self.catalog, &mut self.host, on_reply),
         }
         let error = match &result {
             Reply::Error(error) => Some(&*error.0),
             _ => None,
         };
         let elapsed_ns = self.host.record_command(spec, args, caller, timing, error);
-        if is_single_shard {
+        if agreed.is_none() {
             let reply_bytes = result.encoded_bytes();
             self.host.record_remote_cost(
                 spec,
@@ -296,26 +331,23 @@ impl<H: Host> EventualRunner<'_, H> {
         let (Route::ReadAll(combine) | Route::WriteAll(combine)) = spec.route else {
             return Ok(());
         };
-        let mut command = Vec::new();
-        if spec.writes() {
+        if is_flush(spec) {
             check_flush_args(args)?;
-            command = self.encode_flush(spec, client.session.db);
-        } else {
-            let header = (spec.id, mutation::NO_SINGLE_SLOT, client.session.db);
-            encode_client_command(client, self.catalog, &mut command, header, args);
         }
-        let layout = self.state.layout;
-        let subrequests = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
-        self.scatter(
-            client,
-            id,
-            ResponseJoin::Combined(combine),
-            subrequests.collect(),
-        );
+        let (mut command, db) = (Vec::new(), client.session.db);
+        let header = (spec.id, mutation::NO_SINGLE_SLOT, db);
+        encode_client_command(client, self.catalog, &mut command, header, args);
+        let parts = self.copy_for_each_shard(&command);
+        self.scatter(client, (id, spec), ResponseJoin::Combined(combine), parts);
         Ok(())
     }
 
-    /// Scatters a multi-key command as one subrequest per core. `cores` gives the core of each key.
+    fn copy_for_each_shard(&self, command: &[u8]) -> Vec<(usize, Vec<u8>)> {
+        let layout = self.state.layout;
+        Vec::from_iter((0..layout.shards).map(|shard| (layout.core_of(shard), command.to_vec())))
+    }
+
+    /// Scatters a multi-key command as one part per core. `cores` gives the core of each key.
     fn scatter_by_key(
         &mut self,
         client: &mut Client,
@@ -330,7 +362,7 @@ impl<H: Host> EventualRunner<'_, H> {
         let mut targets = cores.clone();
         targets.sort_unstable();
         targets.dedup();
-        let subrequest = |core: &usize| {
+        let part = |core: &usize| {
             let keys = cores
                 .iter()
                 .enumerate()
@@ -342,56 +374,48 @@ impl<H: Host> EventualRunner<'_, H> {
             mutation::write_slices(&mut command, spec.id, mutation::NO_SINGLE_SLOT, db, &words);
             (*core, command)
         };
-        let subrequests = targets.iter().map(subrequest).collect();
+        let parts = targets.iter().map(part).collect();
         let join = match spec.name {
             "mget" => ResponseJoin::ByKey(cores),
             "mset" => ResponseJoin::Combined(Combine::First),
             _ => ResponseJoin::Combined(Combine::Sum),
         };
-        self.scatter(client, id, join, subrequests);
+        self.scatter(client, (id, spec), join, parts);
         Ok(())
     }
 
-    /// Sends each core its subrequest. This core's subrequest runs immediately, so that it precedes the client's next
-    /// command.
+    /// Has each core run its part. This core's part runs immediately, so that it precedes the client's next command.
     fn scatter(
         &mut self,
         client: &mut Client,
-        id: u64,
+        (id, spec): (u64, &Spec),
         join: ResponseJoin,
-        subrequests: Vec<(usize, Vec<u8>)>,
+        parts: Vec<(usize, Vec<u8>)>,
     ) {
         let seq = client.reserve_remote_reply();
-        let caller = client.caller(self.state.core, id, seq);
-        let (mut local, mut requests) = (None, Vec::new());
-        for (core, command) in subrequests {
-            let request = ReplicaRequest::Command(command, caller);
-            match core == self.state.core {
-                true => local = Some(request),
-                false => requests.push((core, request)),
-            }
-        }
-        let local = local.map(|request| self.serve(&request));
+        let mut requests = self.enqueue(spec, client.caller(self.state.core, id, seq), parts);
+        let own = (requests.iter()).position(|(core, _)| *core == self.state.core);
+        let local = own.map(|index| self.serve(&requests.remove(index).1));
         self.host.scatter((id, seq), join, local, requests);
     }
 
-    /// Encodes a `FLUSHDB` together with the timestamp up to which it deletes data (the database's new *floor*), so
-    /// that all shards use the same timestamp.
-    fn encode_flush(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
-        let now_ms = self.now_ms;
-        let floor = match &self.state.replica {
-            Some(replica) => replica.choose_flush_floor(db, now_ms),
-            None => Stamp::from_unix_ms(now_ms).with_max_logical_counter(),
+    /// Queues the parts of a command under one timestamp. Returns the requests for their replies.
+    fn enqueue(
+        &self,
+        spec: &Spec,
+        caller: Caller,
+        parts: Vec<(usize, Vec<u8>)>,
+    ) -> Vec<(usize, ReplicaRequest)> {
+        let (now, rank) = (Stamp::from_unix_ms(self.now_ms), self.state.status.rank);
+        let choose_stamp = |newest: Stamp| match spec.writes() {
+            true if is_flush(spec) => now.max(newest).with_max_logical_counter(),
+            true => now.max(newest).next().rounded_up_for(rank),
+            false => Stamp::default(),
         };
-        let (mut command, floor) = (Vec::new(), floor.0.to_le_bytes());
-        mutation::write_slices(
-            &mut command,
-            flushdb.id,
-            mutation::NO_SINGLE_SLOT,
-            db,
-            &[&floor],
-        );
-        command
+        let parts = (parts.into_iter()).map(|(core, command)| (core, (command, caller)));
+        let tickets = (self.state.shared.order).enqueue(parts.collect(), choose_stamp);
+        let request = |(core, ticket)| (core, ReplicaRequest::Command(ticket));
+        tickets.into_iter().map(request).collect()
     }
 
     /// Implements `FLUSHALL` for the eventually consistent databases, on every shard, after the others were flushed
@@ -406,23 +430,19 @@ impl<H: Host> EventualRunner<'_, H> {
             path: CallerPath::Direct,
             protocol: Protocol::Resp2,
         };
-        let (layout, mut requests) = (self.state.layout, Vec::new());
+        let mut requests = Vec::new();
         for db in (0..16).filter(|db| self.state.is_eventually_consistent(*db)) {
-            let request = ReplicaRequest::Command(self.encode_flush(flushdb, db), caller);
-            requests
-                .extend((0..layout.shards).map(|shard| (layout.core_of(shard), request.clone())));
+            let mut command = Vec::new();
+            mutation::write_slices(&mut command, flushdb.id, mutation::NO_SINGLE_SLOT, db, &[]);
+            requests.extend(self.enqueue(flushdb, caller, self.copy_for_each_shard(&command)));
         }
         self.host.scatter(to, ResponseJoin::Silent, None, requests);
     }
 }
 
-/// Reads the timestamp that `encode_flush` added to a `FLUSHDB`. Returns `None` for any other command.
-fn decode_floor(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
-    if spec.has_keys() || spec.name != "flushdb" {
-        return None;
-    }
-    let floor = args.try_get(1)?.try_into().ok()?;
-    Some(Stamp(u64::from_le_bytes(floor)))
+/// Whether a command is `FLUSHDB`. Its timestamp is the database's new *floor*.
+fn is_flush(spec: &Spec) -> bool {
+    matches!(spec.route, Route::WriteAll(_))
 }
 
 /// Empty arguments, for an internal command.

@@ -113,7 +113,8 @@ impl TestCluster {
             is_memory_full: false,
         };
         let mut out = Vec::new();
-        replicas[shard].run(request, &self.catalog, listener, |_, reply| {
+        let stamp = replicas[shard].prepare(&request, None);
+        replicas[shard].run(request, stamp, &self.catalog, listener, |_, reply| {
             encode(reply, Protocol::Resp2, &mut out);
         });
         String::from_utf8(out).unwrap()
@@ -132,9 +133,8 @@ impl TestCluster {
         let current_until = (self.nodes[to].compared_until(from)).max(self.purge_watermark(from));
         let now_ms = self.node_time_ms(to);
         for replica in &mut self.nodes[to].replicas {
-            replica
-                .merge_records(records, current_until, now_ms, EventSet::NONE)
-                .unwrap();
+            let records = replica.decode_records(records).unwrap();
+            replica.merge_records(records, current_until, now_ms, EventSet::NONE);
         }
     }
 
@@ -250,7 +250,12 @@ impl TestCluster {
     fn flush(&mut self, node: usize) {
         let now_ms = self.node_time_ms(node);
         let replicas = &mut self.nodes[node].replicas;
-        let floor = replicas[0].choose_flush_floor(0, now_ms);
+        let newest = replicas
+            .iter()
+            .map(|one| one.metadata_by_db[0].newest_stamp);
+        let newest = newest.map(|stamp| stamp.unless_ahead_of(now_ms));
+        let floor =
+            (newest.fold(Stamp::from_unix_ms(now_ms), Stamp::max)).with_max_logical_counter();
         for replica in replicas {
             let request = Request {
                 spec: by_name(b"flushdb").unwrap(),
@@ -323,6 +328,26 @@ fn overwrites_and_deletes_win_despite_clock_skew() {
             assert_eq!(cluster.get(node, key), None, "{key} on {node}");
             assert!(cluster.get(node, &format!("new:{key}")).is_some());
         }
+    }
+}
+
+#[test]
+fn writes_of_several_keys_in_one_millisecond_leave_no_mixture() {
+    let mut cluster = TestCluster::new(&[1, 1, 1]);
+    for (lower_peers, node) in (0..).zip(&mut cluster.nodes) {
+        node.replicas[0].rank = Rank {
+            lower_peers,
+            peers: 2,
+        };
+    }
+    for _ in 0..10 {
+        cluster.now_ms += 1;
+        cluster.run(0, "mset x 1 y 3");
+        cluster.run(1, "mset x 3 y 1");
+        cluster.run(2, "mset x 2 y 2");
+        cluster.sync_until_converged();
+        let values = ["x", "y"].map(|key| cluster.get(0, key).unwrap().parse::<u8>().unwrap());
+        assert_eq!(values[0] + values[1], 4, "{values:?}");
     }
 }
 

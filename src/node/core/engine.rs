@@ -315,7 +315,7 @@ impl Engine {
         let user_lease = CoreUserLease::new(shared.user_lease.clone());
         let sentinel_clients =
             SentinelClients::new(shared.has_sentinel_clients.clone(), raft.as_ref());
-        let deleted_keys = shared.deleted_keys.clone();
+        let eventual = shared.eventual.clone();
         let mut outbox = Outboxes::new(layout, mesh, raft.as_ref(), &config, shared);
         let cluster = raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let sync = cluster.map(|cluster| cluster.rpc.eventual.clone());
@@ -341,7 +341,7 @@ impl Engine {
             active_defrag: config.active_defrag(),
             admission: AdmissionState::new(&config),
             writes: WriteBatcher::new(core),
-            eventual: EventualState::new(core, layout, KEY_HASH_SEED, sync, deleted_keys),
+            eventual: EventualState::new(core, layout, KEY_HASH_SEED, sync, eventual),
             outbox,
             deferred: DeferredWork::default(),
             overdue: OverdueRequests::default(),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use crate::base::metrics::{AclLog, CommandLogKind};
 use crate::base::sync::Mutex;
 use crate::features::changes::FeedWriter;
-use crate::features::eventual::DeletedKeys;
+use crate::features::eventual;
 use crate::features::pubsub;
 use crate::features::tracking::TrackingFlags;
 use crate::net::tls::Credentials;
@@ -57,8 +57,7 @@ pub struct SharedState {
     pub acl_log: Arc<Mutex<AclLog>>,
     pub client_labels: ClientLabels,
     pub scripts: ScriptWatch,
-    /// The filter of the keys that were deleted in eventual databases during an outage.
-    pub deleted_keys: Arc<DeletedKeys>,
+    pub eventual: Arc<eventual::Shared>,
     /// A Sentinel has named this node as the master.
     pub has_sentinel_clients: Arc<AtomicBool>,
 }
@@ -80,7 +79,7 @@ impl SharedState {
             acl_log: Arc::default(),
             client_labels: ClientLabels::new(cores),
             scripts: ScriptWatch::default(),
-            deleted_keys: Arc::default(),
+            eventual: eventual::Shared::new(cores).into(),
             has_sentinel_clients: Arc::default(),
             memory: MemoryUsage::new(cores),
             reservations: SharedReservations::new(cores),

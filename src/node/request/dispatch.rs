@@ -466,6 +466,10 @@ impl Engine {
                 false => self.refuse(client, error),
             };
         }
+        if self.eventual.must_delay(client, spec, args) {
+            return Flow::Retry;
+        }
+        client.delayed_until_ms = None;
         if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
         {
             self.cache_script(spec, args);

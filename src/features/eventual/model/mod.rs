@@ -11,5 +11,5 @@ mod state;
 
 pub use increments::{CounterContribution, RUNS_MAX, Run};
 pub use reconcile::{Knowledge, reconcile};
-pub use stamp::Stamp;
+pub use stamp::{Rank, Stamp};
 pub use state::{CrdtState, KeyStamps};

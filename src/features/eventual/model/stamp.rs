@@ -13,6 +13,13 @@ const MS_SINCE_EPOCH_MAX: u64 = (1 << 43) - 1;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
+/// A node's position among the nodes that write, by id. The default is that of a node without peers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Rank {
+    pub lower_peers: u16,
+    pub peers: u16,
+}
+
 impl Stamp {
     /// Greater than any timestamp that a clock produces.
     pub const INFINITY: Stamp = Stamp(1 << 63);
@@ -38,6 +45,22 @@ impl Stamp {
     pub fn ms_since(self, earlier: Stamp) -> u64 {
         let ms = |stamp: Stamp| (stamp.0 >> 24) << 4 | (stamp.0 >> 8) & 15;
         ms(self).saturating_sub(ms(earlier))
+    }
+
+    /// The first timestamp from this one on that belongs to the node of `rank`. Writes of several keys take those,
+    /// because a tie between two of them would be broken for each key by itself.
+    pub fn rounded_up_for(self, rank: Rank) -> Stamp {
+        let nodes = u64::from(rank.peers) + 1;
+        Stamp(self.0 + (u64::from(rank.lower_peers) + nodes - self.0 % nodes) % nodes)
+    }
+
+    /// This timestamp, or zero if it is so far ahead that its clock was wrong.
+    #[inline]
+    pub fn unless_ahead_of(self, now_ms: u64) -> Stamp {
+        match self > Stamp::from_unix_ms(now_ms).plus_one_second() {
+            true => Stamp::default(),
+            false => self,
+        }
     }
 
     /// The next higher timestamp.

@@ -16,7 +16,7 @@ use crate::base::limits::{
     EVENTUAL_FINAL_SYNC_STALL_MS, EVENTUAL_HEARTBEAT_MS, EVENTUAL_INITIAL_SYNC_TIMEOUT_MS,
     EVENTUAL_REMOVED_PEER_MS,
 };
-use crate::features::eventual::{DeletedKeys, PeerProgress, Stamp, SyncRequest};
+use crate::features::eventual::{DeletedKeys, PeerProgress, Rank, Stamp, SyncRequest};
 use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, Parker};
 
@@ -41,6 +41,9 @@ pub struct SyncStatus {
     pub is_initial_sync_pending: bool,
     /// A peer is out of memory.
     pub is_peer_memory_full: bool,
+    /// Writes add tombstones faster than a peer can collect them.
+    pub is_peer_overrun: bool,
+    pub rank: Rank,
     /// The timestamp up to which this node has purged tombstones.
     pub purge_watermark: Stamp,
     /// The highest timestamp up to which any node has purged tombstones.
@@ -62,6 +65,7 @@ pub struct CoreChanges {
     /// They even exceed their budget.
     pub is_over_budget: bool,
     pub is_memory_full: bool,
+    pub is_overrun: bool,
 }
 
 /// What a core has last reported.
@@ -72,6 +76,7 @@ struct CoreStatus {
     /// Its tombstones exceed their budget, and wait for a comparison.
     is_pressed: bool,
     is_memory_full: bool,
+    is_overrun: bool,
 }
 
 /// Synchronizes this node's eventually consistent databases with the other members of its Raft group.
@@ -80,6 +85,7 @@ pub struct PeerSync {
     pub(super) transport: Transport,
     parker: Parker,
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
+    rank: Cell<Rank>,
     /// The log index of the membership that `peers` reflects.
     membership_index: Cell<Option<u64>>,
     /// Until this monotonic time, a former peer may still send its changes.
@@ -109,6 +115,7 @@ impl PeerSync {
             transport,
             parker,
             peers: RefCell::default(),
+            rank: Cell::default(),
             membership_index: Cell::new(None),
             removed_peers_until_ms: Cell::new(0),
             pending_core_requests: RefCell::default(),
@@ -210,6 +217,7 @@ impl PeerSync {
         status.queued_until = status.queued_until.max(changes.sent_until);
         status.is_pressed = changes.needs_comparison && changes.is_over_budget;
         status.is_memory_full = changes.is_memory_full;
+        status.is_overrun = changes.is_overrun;
     }
 
     /// Whether memory grows until the next comparison has ended.
@@ -243,6 +251,10 @@ impl PeerSync {
             let peer = known.unwrap_or_else(|| Rc::new(Peer::new(other.id, address)));
             peers.insert(other.id, peer);
         }
+        self.rank.set(Rank {
+            lower_peers: peers.range(..state.node_id).count() as u16,
+            peers: peers.len() as u16,
+        });
         if !before.is_empty() {
             self.removed_peers_until_ms
                 .set(clock::monotonic_ms() + EVENTUAL_REMOVED_PEER_MS);
@@ -312,6 +324,7 @@ impl PeerSync {
             is_initial_sync_pending: self.is_initial_sync_pending.get(),
             is_stopping: self.is_stopping(),
             is_memory_full: (self.status_by_core.borrow().values()).any(|core| core.is_memory_full),
+            is_overrun: (self.status_by_core.borrow().values()).any(|core| core.is_overrun),
         }
     }
 
@@ -396,12 +409,13 @@ impl PeerSync {
         self.end_initial_sync_if_no_source(&peers, now_ms);
         self.start_anti_entropy_if_due(&peers, now_ms);
         let purge_stamps = peers.iter().map(|peer| peer.purge_watermark.get());
+        let reachable = || peers.iter().filter(|peer| peer.is_reachable(now_ms));
         SyncStatus {
             has_peers: self.has_peers(),
             is_initial_sync_pending: self.is_initial_sync_pending.get() || is_removed,
-            is_peer_memory_full: peers
-                .iter()
-                .any(|peer| peer.is_memory_full.get() && peer.is_reachable(now_ms)),
+            is_peer_memory_full: reachable().any(|peer| peer.is_memory_full.get()),
+            is_peer_overrun: reachable().any(|peer| peer.is_overrun.get()),
+            rank: self.rank.get(),
             purge_watermark: self.purge_watermark.get(),
             cluster_purge_watermark: purge_stamps.fold(self.purge_watermark.get(), Stamp::max),
             progress: self.peer_progress(&peers, now_ms),
@@ -432,7 +446,7 @@ impl PeerSync {
     }
 
     /// The `INFO` fields for this node's sync and each peer.
-    pub fn info_fields(&self) -> Vec<(String, String)> {
+    pub fn info_fields(&self, delays_writes: bool) -> Vec<(String, String)> {
         let now_ms = clock::monotonic_ms();
         let peers = self.peer_list();
         let own_skew_ms = (clock::system_us() as i64 - clock::now_us() as i64) / 1000;
@@ -444,6 +458,10 @@ impl PeerSync {
             (
                 "eventual_loading".into(),
                 u8::from(self.is_initial_sync_pending.get()).to_string(),
+            ),
+            (
+                "eventual_delays_writes".into(),
+                u8::from(delays_writes).to_string(),
             ),
             ("eventual_clock_off_ms".into(), own_skew_ms.to_string()),
         ];

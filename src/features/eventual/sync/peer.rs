@@ -29,6 +29,8 @@ pub struct SyncHeader {
     pub is_stopping: bool,
     /// The sender has a filter of deleted keys.
     pub has_filter: bool,
+    /// Writes add tombstones faster than the sender can collect them.
+    pub is_overrun: bool,
 }
 
 impl SyncHeader {
@@ -41,9 +43,9 @@ impl SyncHeader {
             self.is_memory_full,
             self.is_stopping,
             self.has_filter,
-        ]
-        .map(u8::from);
-        out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2 | flags[3] << 3);
+            self.is_overrun,
+        ];
+        out.put_u8((0..).zip(flags).map(|(bit, on)| u8::from(on) << bit).sum());
     }
 
     /// Consumes a header from the front of `bytes`.
@@ -59,6 +61,7 @@ impl SyncHeader {
             is_memory_full: flags & 2 != 0,
             is_stopping: flags & 4 != 0,
             has_filter: flags & 8 != 0,
+            is_overrun: flags & 16 != 0,
         })
     }
 }
@@ -113,6 +116,7 @@ pub struct Peer {
     /// The peer has not yet fetched the existing data from another node.
     pub is_initial_sync_pending: Cell<bool>,
     pub is_memory_full: Cell<bool>,
+    pub is_overrun: Cell<bool>,
     pub is_stopping: Cell<bool>,
     pub has_filter: Cell<bool>,
     /// The start time of the last completed anti-entropy comparison with the peer.
@@ -145,6 +149,7 @@ impl Peer {
             purge_watermark: Cell::default(),
             is_initial_sync_pending: Cell::new(true),
             is_memory_full: Cell::new(false),
+            is_overrun: Cell::new(false),
             is_stopping: Cell::new(false),
             has_filter: Cell::new(false),
             last_comparison_start_ms: Cell::new(0),
@@ -165,6 +170,7 @@ impl Peer {
             self.may_have_missed_records.set(true);
         }
         self.is_memory_full.set(header.is_memory_full);
+        self.is_overrun.set(header.is_overrun);
         self.is_stopping.set(header.is_stopping);
         self.has_filter.set(header.has_filter);
     }

@@ -2,6 +2,7 @@
 //! processes: rejected commands, single-node behaviour, and convergence after crashes and partitions. Includes
 //! scenarios in which KeyDB's multi-master replication diverged.
 
+mod load;
 mod nodes;
 mod partitions;
 mod stops;

@@ -1,0 +1,147 @@
+//! Concurrent commands of several keys, and writes that outrun the collection of their tombstones.
+
+use std::sync::Barrier;
+use std::time::{Duration, Instant};
+
+use crate::kit::{Cluster, Connection, Server, Value, eventually, integer, ok};
+
+use super::{EVENTUAL_ARGS, connect_to_eventual_database, select_eventual_database};
+
+const ROUNDS: usize = 400;
+
+fn keys_of(round: usize) -> [String; 8] {
+    std::array::from_fn(|n| format!("{round}:{n}"))
+}
+
+fn mget(round: usize) -> String {
+    format!("MGET {}", keys_of(round).join(" "))
+}
+
+/// A tie that the greater value breaks would give each writer one of the keys.
+fn mset(round: usize, writer: usize) -> String {
+    let pairs = (keys_of(round).into_iter().enumerate())
+        .map(|(n, key)| format!("{key} {}:{writer}", (n + writer) % 4));
+    format!("MSET {}", Vec::from_iter(pairs).join(" "))
+}
+
+fn is_from_one_command(values: &Value) -> bool {
+    let writer = |value: &Value| (*value != Value::Nil).then(|| value.text().pop());
+    let mut writers = values.elements().iter().map(writer);
+    let first = writers.next().unwrap();
+    writers.all(|other| other == first)
+}
+
+/// In each round, all connections send their command at once.
+fn race(
+    connections: Vec<Connection>,
+    command: impl Fn(usize, usize) -> String + Sync,
+) -> Vec<Value> {
+    let (barrier, command) = (&Barrier::new(connections.len()), &command);
+    std::thread::scope(|scope| {
+        let start = |(index, mut connection): (usize, Connection)| {
+            scope.spawn(move || {
+                Vec::from_iter((0..ROUNDS).map(|round| {
+                    barrier.wait();
+                    // A panic here would leave the others at the barrier.
+                    connection.pipeline(&[command(round, index)])
+                }))
+            })
+        };
+        let threads = Vec::from_iter(connections.into_iter().enumerate().map(start));
+        let replies = threads.into_iter().flat_map(|one| one.join().unwrap());
+        let replies = Vec::from_iter(replies.flat_map(Result::unwrap));
+        assert_eq!(replies.iter().find(|reply| reply.is_error("")), None);
+        replies
+    })
+}
+
+#[test]
+fn commands_that_span_shards_are_atomic_on_one_node() {
+    let server = Server::with_cores(4, &EVENTUAL_ARGS);
+    let connections = (0..8).map(|_| connect_to_eventual_database(&server));
+    let replies = race(connections.collect(), |round, index| match index {
+        0..4 => mset(round, index),
+        4 => format!("DEL {}", keys_of(round).join(" ")),
+        5 if round % 50 == 0 => "FLUSHDB".into(),
+        _ => mget(round),
+    });
+    let reads = replies.iter().filter(|one| matches!(one, Value::Array(_)));
+    assert_eq!(reads.clone().find(|one| !is_from_one_command(one)), None);
+    assert!(reads.count() > 2 * ROUNDS);
+}
+
+#[test]
+fn concurrent_writes_of_several_keys_converge_to_one_of_them() {
+    let args = [&EVENTUAL_ARGS[..], &["--eventual-sync-ms", "1"]].concat();
+    let mut cluster = Cluster::on_loopback(3, &args).with_cores(&[4, 1, 2]);
+    cluster.bootstrap(3);
+    let connect = |node| select_eventual_database(cluster.connect(node));
+    race(
+        [0, 0, 1, 2, 2].map(connect).into(),
+        |round, index| match index {
+            4 => format!("DEL {}", keys_of(round).join(" ")),
+            _ => mset(round, index),
+        },
+    );
+    let (mut all, reads) = (
+        [0, 1, 2].map(connect),
+        Vec::from_iter((0..ROUNDS).map(mget)),
+    );
+    eventually("all nodes have the same whole writes", || {
+        let [first, second, third] = all.each_mut().map(|one| one.pipeline(&reads).unwrap());
+        first == second && first == third && first.iter().all(is_from_one_command)
+    });
+}
+
+/// Only node 2 has a limit, at which 25,000 tombstones delay the writes.
+fn cluster_with_a_small_node() -> Cluster {
+    let mut cluster = Cluster::on_loopback(3, &EVENTUAL_ARGS).with_cores(&[2, 1, 2]);
+    cluster.bootstrap(3);
+    assert_eq!(cluster.connect(2).run("CONFIG SET maxmemory 32mb"), ok());
+    cluster
+}
+
+fn tombstones(cluster: &Cluster, node: usize) -> usize {
+    let count = cluster.info_field(node, "eventual", "eventual_deletes_remembered");
+    count.parse().unwrap()
+}
+
+fn delete_new_keys(connection: &mut Connection, next: &mut usize, count: usize) {
+    let keys = Vec::from_iter((*next..*next + count).map(|n| format!("k{n}")));
+    *next += count;
+    assert_eq!(
+        connection.run(&format!("DEL {}", keys.join(" "))),
+        integer(0)
+    );
+}
+
+#[test]
+fn a_flood_of_deletes_is_slowed_to_the_rate_of_the_comparisons() {
+    let cluster = cluster_with_a_small_node();
+    let (mut connection, mut next) = (select_eventual_database(cluster.connect(2)), 0);
+    while next < 100_000 {
+        delete_new_keys(&mut connection, &mut next, 1000);
+        let count = tombstones(&cluster, 2);
+        assert!(count < 45_000, "{count} after {next}");
+    }
+    assert_eq!(cluster.connect(2).run("SET replicated yes"), ok());
+}
+
+#[test]
+fn a_node_delays_its_writes_for_a_peer_that_is_overrun() {
+    let cluster = cluster_with_a_small_node();
+    let (mut connection, mut next) = (select_eventual_database(cluster.connect(0)), 0);
+    let is_delaying = || cluster.info_field(0, "eventual", "eventual_delays_writes") == "1";
+    eventually("writes are delayed", || {
+        if tombstones(&cluster, 2) < 30_000 {
+            delete_new_keys(&mut connection, &mut next, 10_000);
+        }
+        is_delaying()
+    });
+    let started = Instant::now();
+    let lines = ["MULTI", "SET k 1", "INCR k", "EXEC", "GET k"];
+    assert_eq!(connection.pipeline(&lines).unwrap()[4].text(), "2");
+    let was_delayed = started.elapsed() >= Duration::from_millis(100);
+    assert!(was_delayed || !is_delaying());
+    eventually("the delay ends", || !is_delaying());
+}
