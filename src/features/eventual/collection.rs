@@ -78,6 +78,8 @@ pub struct Collector {
     node_budget_bytes: usize,
     /// By how much the tombstones exceed their budget.
     pub excess_bytes: usize,
+    /// How much of their budget is unused.
+    pub spare_bytes: usize,
     is_memory_short: bool,
     /// Where the pass resumes: database and scan position.
     cursor: (usize, u64),
@@ -184,6 +186,7 @@ impl Collector {
             budget_bytes: EVENTUAL_TOMBSTONE_BYTES_MAX,
             node_budget_bytes: EVENTUAL_TOMBSTONE_BYTES_MAX,
             excess_bytes: 0,
+            spare_bytes: 0,
             is_memory_short: false,
             cursor: (0, 0),
             visits_due: 0,
@@ -257,6 +260,7 @@ impl Replica {
         let budget_bytes = budget_bytes - self.filter_bytes().min(budget_bytes / 2);
         self.collector.budget_bytes = budget_bytes;
         self.collector.excess_bytes = bytes.saturating_sub(budget_bytes);
+        self.collector.spare_bytes = budget_bytes.saturating_sub(bytes);
         self.collector.is_memory_short = is_node_full || bytes > budget_bytes / 2;
     }
 

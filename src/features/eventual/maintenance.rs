@@ -47,7 +47,7 @@ impl<H: Host> EventualRunner<'_, H> {
         changes.extend(swept);
         self.host.notify_changes(&changes);
         self.state.is_memory_full = false;
-        let is_evicting = is_nearly_full && self.evict(limit, in_use);
+        let is_evicting = limit > 0 && self.evict(limit, in_use);
         let is_push_due = clock::monotonic_ms() >= self.state.next_push_ms;
         let has_unsent = is_push_due && self.send_changed_keys();
         budget == 0 || is_collecting || is_sweeping || is_evicting || has_unsent
@@ -65,35 +65,41 @@ impl<H: Host> EventualRunner<'_, H> {
         self.state.set_backlog(bytes, bytes_max);
     }
 
-    /// Evicts the oldest keys, if `maxmemory-policy` allows it. Returns whether any memory was freed.
+    /// Evicts the oldest keys, if memory is short and `maxmemory-policy` allows it. Returns whether any was freed.
     fn evict(&mut self, limit: u64, in_use: u64) -> bool {
-        let now_ms = self.now_ms;
-        // Evicting keys would not bound tombstones that exceed their budget, and would reach all nodes.
-        let excess =
-            (self.state.replica.as_ref()).map_or(0, |replica| replica.collector.excess_bytes);
-        if excess as u64 * self.state.layout.shards as u64
-            > limit / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR
+        let (policy, shards) = (self.catalog.eviction().policy, self.state.layout.shards);
+        let Some(replica) = &mut self.state.replica else {
+            return false;
+        };
+        let for_node = |bytes: usize| (bytes * shards) as u64;
+        let is_volatile = policy.is_some_and(|policy| policy.volatile);
+        // Such a policy leaves a tombstone for each key, and so needs room for them before it frees any.
+        let reserve = match is_volatile && replica.has_peers {
+            true => for_node(replica.collector.spare_bytes),
+            false => 0,
+        };
+        let headroom = limit / EVICTION_HEADROOM_DIVISOR;
+        let wanted = (in_use + reserve).saturating_sub(limit - headroom);
+        if wanted == 0 {
+            return false;
+        }
+        if for_node(replica.collector.excess_bytes) > limit / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR
+            && !replica.is_eviction_useful(is_volatile)
         {
             self.state.is_memory_full = in_use > limit;
             return false;
         }
-        let wanted = in_use - (limit - limit / EVICTION_HEADROOM_DIVISOR);
-        let share =
-            wanted.min(limit / EVICTION_HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
-        let (policy, events) = (self.catalog.eviction().policy, self.host.wanted_events());
-        if let (Some(_), Some(replica)) = (policy, &self.state.replica)
-            && replica.stats().bytes as u64
-                <= limit / EVENTUAL_MEMORY_RESERVE_DIVISOR / self.state.layout.shards as u64
+        if policy.is_some()
+            && for_node(replica.stats().bytes) <= limit / EVENTUAL_MEMORY_RESERVE_DIVISOR
         {
             // Raft-replicated keys use most of the memory, so let those be evicted instead.
             return false;
         }
-        let evicted = match (policy, &mut self.state.replica) {
-            (Some(policy), Some(replica)) => {
-                Some(replica.evict(share, policy.volatile, now_ms, events))
-            }
-            _ => None,
-        };
+        let (share, events) = (
+            wanted.min(headroom) / shards as u64 + 1,
+            self.host.wanted_events(),
+        );
+        let evicted = policy.map(|_| replica.evict(share, is_volatile, self.now_ms, events));
         let freed = evicted.as_ref().map_or(0, |(_, freed)| *freed);
         self.state.is_memory_full = freed == 0 && in_use > limit;
         if let Some((changes, _)) = evicted {

@@ -378,7 +378,14 @@ impl Replica {
         // A tombstone that the sender lacks starts to age again, so that it outlasts the sender's response to it. One
         // that has live data was created while the clock was ahead.
         if merged != before || has_tombstone && (has_news || merged.is_live(now_ms)) {
-            self.remember_exposure(db.into(), hash, before.stamps.newest_stamp);
+            let (previous, stamps) = (before.stamps.newest_stamp, merged.stamps);
+            // An eviction (`evict_key`) exposes a key no more than its expiry does.
+            let is_eviction = stamps.has_expired(now_ms)
+                && stamps.write_stamp == before.stamps.write_stamp
+                && stamps.newest_stamp == previous.next();
+            if !is_eviction {
+                self.remember_exposure(db.into(), hash, previous);
+            }
             self.store_state((db, record.slot), (hash, &key), merged, now_ms);
         }
     }

@@ -321,6 +321,20 @@ fn keys_that_are_evicted_or_flushed_in_an_outage_leave_nothing_behind() {
 }
 
 #[test]
+fn evicting_old_keys_frees_memory_without_a_quorum() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set old{n} v ex 1000")));
+    let mut outage = Outage::after(&Vec::from_iter(sets.iter().map(String::as_str)), &[]);
+    outage.progress.lacks_quorum = true;
+    outage.churn(&[], 0);
+    let cluster = &mut outage.cluster;
+    cluster.run(0, "set old0 new ex 1000");
+    cluster.run(1, "persist old1");
+    cluster.nodes[0].replicas[0].evict(u64::MAX, true, cluster.now_ms, EventSet::NONE);
+    assert!(outage.churn(&[], 0) < 160);
+    outage.heal_and_expect(&[("old0", None), ("old1", Some("v"))]);
+}
+
+#[test]
 fn the_size_of_the_filter_does_not_depend_on_the_shard_count() {
     for shards in [1, 3] {
         let replica = &mut Node::new(shards).replicas[0];

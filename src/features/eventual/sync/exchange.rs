@@ -22,6 +22,7 @@ use crate::rt::{self, Parker};
 
 use super::final_sync::FinalSync;
 use super::peer::{Peer, SyncHeader, read_optional_stamp};
+use super::progress::HeldHorizon;
 
 /// The request kinds. `sync/mod.rs` describes their payloads.
 pub(super) const MERGE_REQUEST: u8 = 1;
@@ -99,6 +100,7 @@ pub struct PeerSync {
     pub(super) is_initial_sync_pending: Cell<bool>,
     /// The source of the initial sync had every member's changes up to this timestamp.
     pub(super) loaded_until: Cell<Stamp>,
+    pub(super) held_horizon: Cell<Option<HeldHorizon>>,
     /// The start of the last slice that was compared.
     pub(super) compared_position: Cell<u32>,
     pub(super) final_sync: Cell<FinalSync>,
@@ -123,6 +125,7 @@ impl PeerSync {
             is_removed: Cell::new(false),
             initial_sync_start_ms: Cell::new(0),
             loaded_until: Cell::default(),
+            held_horizon: Cell::default(),
             compared_position: Cell::new(0),
             final_sync: Cell::default(),
             is_initial_sync_pending: Cell::new(true),
@@ -246,16 +249,21 @@ impl PeerSync {
             let Ok(address) = other.address.parse() else {
                 continue;
             };
-            let known = before.remove(&other.id);
-            let known = known.filter(|peer| peer.address == address);
-            let peer = known.unwrap_or_else(|| Rc::new(Peer::new(other.id, address)));
+            let peer = match before.remove(&other.id) {
+                Some(known) if known.address == address => known,
+                moved => {
+                    before.extend(moved.map(|peer| (peer.id, peer)));
+                    Rc::new(Peer::new(other.id, address))
+                }
+            };
             peers.insert(other.id, peer);
         }
         self.rank.set(Rank {
             lower_peers: peers.range(..state.node_id).count() as u16,
             peers: peers.len() as u16,
         });
-        if !before.is_empty() {
+        for former in before.values() {
+            self.hold_horizon(former.horizon());
             self.removed_peers_until_ms
                 .set(clock::monotonic_ms() + EVENTUAL_REMOVED_PEER_MS);
         }

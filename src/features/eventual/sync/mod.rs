@@ -3,7 +3,7 @@
 //!
 //! A request starts with its kind (1 byte), the sender's clock (Unix ms, u64), the timestamp up to which the sender has
 //! purged tombstones (u64), and a flags byte (bit 0: initial sync pending, bit 1: out of memory, bit 2: stopping,
-//! bit 3: has a filter of deleted keys). A response has the same header, with kind 0.
+//! bit 3: has a filter of deleted keys, bit 4: overrun by tombstones). A response has the same header, with kind 0.
 //!
 //! Anti-entropy compares one *slice* at a time: a range of scan positions, which are key hashes. It ignores tombstones
 //! up to the timestamp `since`, because one of the two nodes may have purged them.
@@ -22,8 +22,9 @@
 //! Invariants
 //! - Each peer's send queue is bounded. Records that do not fit are dropped, and anti-entropy repairs the loss once the
 //!   peer responds.
-//! - A tombstone is purged when every member has completed anti-entropy since the delete. While one is unreachable,
-//!   tombstones are dropped only to meet their budget (`collection.rs`), however long that lasts.
+//! - A tombstone is purged when every member has completed anti-entropy since the delete, and since any
+//!   member was last away. While one is unreachable, tombstones are dropped only to meet their budget
+//!   (`collection.rs`), however long that lasts.
 //! - An unreachable member is sent only heartbeats.
 //! - A starting node serves once it has compared all keys with a peer that has the data, or if no such peer answers.
 //! - A node initiates only one comparison at a time, and limits its transfer rate, unless it is stopping.

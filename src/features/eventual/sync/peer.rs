@@ -78,6 +78,25 @@ fn is_recent(ms: u64, now_ms: u64) -> bool {
     ms > 0 && now_ms.saturating_sub(ms) < 4 * EVENTUAL_HEARTBEAT_MS
 }
 
+/// Up to when this node has the changes of some members. It bounds the tombstones that can be purged.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Horizon {
+    /// When the last comparison started, on the monotonic clock.
+    pub compared_ms: u64,
+    pub compared_until: Stamp,
+    pub received_until: Stamp,
+}
+
+impl Horizon {
+    pub fn min(self, other: Horizon) -> Horizon {
+        Horizon {
+            compared_ms: self.compared_ms.min(other.compared_ms),
+            compared_until: self.compared_until.min(other.compared_until),
+            received_until: self.received_until.min(other.received_until),
+        }
+    }
+}
+
 /// Another member of the Raft group. Times are in ms on the monotonic clock; 0 means never.
 pub struct Peer {
     pub id: u64,
@@ -102,6 +121,8 @@ pub struct Peer {
     pub outage_start: Cell<Option<Stamp>>,
     /// The peer has been unreachable, or has restarted, since the last comparison.
     pub was_away: Cell<bool>,
+    /// The peer's horizon when it was seen to have lost its data, until `track_outages` takes it.
+    pub horizon_before_restart: Cell<Option<Horizon>>,
     /// How often the peer was seen to have lost its data.
     pub restart_count: Cell<u64>,
     pub last_sent_ms: Cell<u64>,
@@ -140,6 +161,7 @@ impl Peer {
             compared_until: Cell::default(),
             outage_start: Cell::default(),
             was_away: Cell::new(true),
+            horizon_before_restart: Cell::default(),
             restart_count: Cell::new(0),
             last_sent_ms: Cell::new(0),
             last_answered_ms: Cell::new(0),
@@ -166,6 +188,7 @@ impl Peer {
         let was_loading = (self.is_initial_sync_pending).replace(header.is_initial_sync_pending);
         if header.is_initial_sync_pending && !was_loading {
             self.restart_count.update(|count| count + 1);
+            self.horizon_before_restart.set(Some(self.horizon()));
             self.was_away.set(true);
             self.may_have_missed_records.set(true);
         }
@@ -185,6 +208,16 @@ impl Peer {
         let until = Stamp::from_unix_ms(until_ms);
         self.compared_until.update(|stamp| stamp.max(until));
         self.delivered_until.update(|stamp| stamp.max(until));
+    }
+
+    pub fn horizon(&self) -> Horizon {
+        let compared_until = self.compared_until.get();
+        self.horizon_before_restart.get().unwrap_or(Horizon {
+            compared_ms: self.last_comparison_start_ms.get(),
+            compared_until,
+            // The later timestamp tells a member that has missed dropped tombstones from one that is current.
+            received_until: self.received_until.get().max(compared_until.next()),
+        })
     }
 
     /// Whether the peer has all data, apart from the records in its queue.

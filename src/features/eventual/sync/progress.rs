@@ -7,9 +7,49 @@ use crate::base::limits::EVENTUAL_CLOCK_ERROR_MS;
 use crate::features::eventual::{PeerProgress, Stamp};
 
 use super::exchange::PeerSync;
-use super::peer::Peer;
+use super::peer::{Horizon, Peer};
+
+/// A member that has restarted, or was removed, may have left its last writes with only some of the others. A later
+/// comparison with it does not find those, and an earlier one with the others has not. So its old horizon holds until
+/// all members were compared again. An unreachable member may restart unseen.
+#[derive(Debug, Clone, Copy)]
+pub struct HeldHorizon {
+    horizon: Horizon,
+    /// A comparison counts if it starts at this monotonic time or later.
+    since_ms: u64,
+}
 
 impl PeerSync {
+    pub(super) fn hold_horizon(&self, horizon: Horizon) {
+        let held = self.held_horizon.get();
+        self.held_horizon.set(Some(HeldHorizon {
+            horizon: held.map_or(horizon, |held| held.horizon.min(horizon)),
+            since_ms: clock::monotonic_ms(),
+        }));
+    }
+
+    /// Asks for the comparisons that the held horizon awaits, and releases it after them.
+    fn release_horizon(&self, peers: &[Rc<Peer>]) {
+        let Some(HeldHorizon { since_ms, .. }) = self.held_horizon.get() else {
+            return;
+        };
+        let is_awaited = |peer: &&Rc<Peer>| peer.last_comparison_start_ms.get() < since_ms;
+        let mut awaited = peers.iter().filter(is_awaited).peekable();
+        if awaited.peek().is_none() {
+            self.held_horizon.set(None);
+        }
+        for peer in awaited.filter(|peer| peer.last_comparison_attempt_ms.get() < since_ms) {
+            peer.is_comparison_due.set(true);
+        }
+    }
+
+    /// The horizon of all members, or `None` if there are no others.
+    fn horizon(&self) -> Option<Horizon> {
+        let (peers, held) = (self.peers.borrow(), self.held_horizon.get());
+        let all = peers.values().map(|peer| peer.horizon());
+        (all.chain(held.map(|held| held.horizon))).reduce(Horizon::min)
+    }
+
     /// Notices the peers that have become unreachable. The others then compare their keys, because the last changes of
     /// such a peer may have reached only some of them.
     pub(super) fn track_outages(&self, peers: &[Rc<Peer>], now_ms: u64) {
@@ -19,6 +59,10 @@ impl PeerSync {
         let is_catching_up = self.is_initial_sync_pending.get() || peers.iter().any(has_news);
         for peer in peers {
             let is_new = peer.outage_start.get().is_none();
+            let before_restart = peer.horizon_before_restart.take();
+            if before_restart.is_some() || !peer.is_reachable(now_ms) {
+                self.hold_horizon(before_restart.unwrap_or_else(|| peer.horizon()));
+            }
             if peer.is_reachable(now_ms) {
                 peer.outage_start.set(None);
                 continue;
@@ -33,29 +77,28 @@ impl PeerSync {
                 peers.iter().for_each(|one| one.is_comparison_due.set(true));
             }
         }
+        if peers.iter().all(|peer| peer.is_reachable(now_ms)) {
+            self.release_horizon(peers);
+        }
     }
 
     /// The timestamp up to which this node has every member's changes.
     pub(super) fn received_until(&self) -> Stamp {
-        let peers = self.peers.borrow();
-        // The later timestamp tells a member that has missed dropped tombstones from one that is current.
-        let received =
-            |peer: &Rc<Peer>| (peer.received_until.get()).max(peer.compared_until.get().next());
-        let from_all = peers.values().map(received).min().unwrap_or_default();
+        let from_all = self.horizon().unwrap_or_default().received_until;
         from_all.max(self.loaded_until.get())
     }
 
     pub(super) fn peer_progress(&self, peers: &[Rc<Peer>], now_ms: u64) -> PeerProgress {
         let all = || peers.iter();
         let reachable = || all().filter(|peer| peer.is_reachable(now_ms));
-        let compared_ms = |peer: &Rc<Peer>| peer.last_comparison_start_ms.get();
+        let horizon = self.horizon();
         let delivered = |peer: &Rc<Peer>| peer.delivered_until.get();
         let compared = |peer: &Rc<Peer>| peer.compared_until.get();
         let outage_starts = all().filter_map(|peer| peer.outage_start.get());
         let progress = PeerProgress {
-            purge_before_ms: all().map(compared_ms).min().unwrap_or(now_ms),
+            purge_before_ms: horizon.map_or(now_ms, |horizon| horizon.compared_ms),
             lacks_quorum: !self.group.status().has_quorum,
-            compared_until: all().map(compared).min().unwrap_or_default(),
+            compared_until: horizon.unwrap_or_default().compared_until,
             compared_with_reachable: reachable().map(compared).fold(Stamp::INFINITY, Stamp::min),
             received_until: self.received_until(),
             outage_start: outage_starts.max().unwrap_or_default(),

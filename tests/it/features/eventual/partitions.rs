@@ -304,3 +304,29 @@ fn keys_that_spread_while_a_node_was_away_stay_deleted() {
     await_complete_copies(&mut all);
     await_reply_on_all(&mut all, "GET session", &Value::Nil);
 }
+
+/// Node 2's write reaches only node 1, after that has compared its keys with node 0. Node 0 has a later tombstone, whose
+/// purge would refuse the write.
+#[test]
+fn a_write_that_its_restarted_node_has_left_with_one_member_spreads() {
+    let Some((mut cluster, mut all)) = partitionable_cluster() else {
+        return;
+    };
+    await_complete_copies(&mut all);
+    cluster.network().isolate(2);
+    assert_eq!(all[2].run("SET relayed yes"), ok());
+    std::thread::sleep(std::time::Duration::from_millis(200));
+    assert_eq!(all[0].run("DEL later"), integer(0));
+    // Nodes 0 and 1 compare when they notice the outage, and a tombstone is kept for 10 seconds.
+    std::thread::sleep(std::time::Duration::from_secs(11));
+    cluster.network().heal_link(1, 2);
+    await_reply_on_all(&mut all[1..], "GET relayed", &bulk("yes"));
+    cluster.kill(2);
+    cluster.network().heal();
+    cluster.start(2, &[]);
+    all[2] = select_eventual_database(cluster.connect(2));
+    eventually("the tombstone is purged", || {
+        cluster.info_field(0, "eventual", "eventual_deletes_remembered") == "0"
+    });
+    await_reply_on_all(&mut all, "GET relayed", &bulk("yes"));
+}
