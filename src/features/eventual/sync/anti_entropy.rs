@@ -168,13 +168,14 @@ impl PeerSync {
             self.exchange_filters(peer, started_ms).await?;
         }
         let elapsed_ms = clock::monotonic_ms().saturating_sub(started_ms);
-        let request = [elapsed_ms, self.received_until().0].map(u64::to_le_bytes);
-        let response = (self.call_peer(peer, COMPARE_DONE_REQUEST, request.as_flattened())).await?;
+        let request = [&elapsed_ms.to_le_bytes()[..], &self.encode_progress()].concat();
+        let response = (self.call_peer(peer, COMPARE_DONE_REQUEST, &request)).await?;
         self.on_compared(
             peer,
             clock::monotonic_ms().saturating_sub(started_ms),
             (theirs, read_optional_stamp(&response)),
         );
+        self.adopt_progress(&response);
         Some(())
     }
 
@@ -312,7 +313,8 @@ impl PeerSync {
             Some(peer) => peer.record_comparison(elapsed_ms),
             None => {}
         }
-        Some(self.received_until().0.to_le_bytes().into())
+        self.adopt_progress(request);
+        Some(self.encode_progress())
     }
 
     /// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`. A stopping node does not.

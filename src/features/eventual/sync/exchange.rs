@@ -88,7 +88,7 @@ pub struct PeerSync {
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
     rank: Cell<Rank>,
     /// The log index of the membership that `peers` reflects.
-    membership_index: Cell<Option<u64>>,
+    pub(super) membership_index: Cell<Option<u64>>,
     /// Until this monotonic time, a former peer may still send its changes.
     removed_peers_until_ms: Cell<u64>,
     pending_core_requests: RefCell<PendingRequests>,
@@ -98,7 +98,7 @@ pub struct PeerSync {
     /// When the initial sync last started, on the monotonic clock.
     pub(super) initial_sync_start_ms: Cell<u64>,
     pub(super) is_initial_sync_pending: Cell<bool>,
-    /// The source of the initial sync had every member's changes up to this timestamp.
+    /// This node has every member's changes up to this timestamp from a peer, as after its initial sync.
     pub(super) loaded_until: Cell<Stamp>,
     pub(super) held_horizon: Cell<Option<HeldHorizon>>,
     /// The start of the last slice that was compared.

@@ -13,10 +13,13 @@
 //! | 1 merge | records ([`record`](crate::features::eventual::record)) | the timestamp up to which the requester has the responder's changes (u64), or 0 |
 //! | 2 compare | slice, `since`, digest (u64 each) | 0 if the digests match, else 1 and [summaries](decode_summaries) |
 //! | 3 fetch | the databases and scan positions of keys, see [`SyncRequest::FetchRecords`] | their records |
-//! | 4 compare done | duration of the full comparison in ms, and the timestamp up to which the sender has all members' changes (u64 each) | that timestamp of the responder |
+//! | 4 compare done | duration of the full comparison in ms (u64), and the sender's progress | the responder's progress |
 //! | 5 filter | duration of the comparison so far in ms (u64), the number of a piece (1 byte), the watermark of the filter of deleted keys (u64), and the bits of that piece | the responder's watermark and bits |
 //!
-//! Releases before cluster version 5 neither send nor read the timestamps of kinds 1 and 4, and no node has a
+//! A node's *progress* is the timestamp up to which it has all members' changes, the one up to which they have all
+//! deletes, and the log index of that membership (u64 each).
+//!
+//! Releases before cluster version 5 neither send nor read it or the timestamp of kind 1, and no node has a
 //! filter until then. An empty merge request is a heartbeat.
 //!
 //! Invariants

@@ -117,6 +117,8 @@ pub struct Peer {
     pub received_until: Cell<Stamp>,
     /// Both nodes had all of each other's data up to this timestamp after their last comparison.
     pub compared_until: Cell<Stamp>,
+    /// Another member has reported that the peer has all deletes up to this timestamp.
+    pub reported_current_until: Cell<Stamp>,
     /// While the peer is unreachable: a timestamp after the last change that it can have received.
     pub outage_start: Cell<Option<Stamp>>,
     /// The peer has been unreachable, or has restarted, since the last comparison.
@@ -159,6 +161,7 @@ impl Peer {
             delivered_until: Cell::default(),
             received_until: Cell::default(),
             compared_until: Cell::default(),
+            reported_current_until: Cell::default(),
             outage_start: Cell::default(),
             was_away: Cell::new(true),
             horizon_before_restart: Cell::default(),
@@ -229,7 +232,8 @@ impl Peer {
 
     /// The timestamp up to which the peer has all deletes.
     pub fn current_until(&self) -> Stamp {
-        self.compared_until.get().max(self.purge_watermark.get())
+        let known = self.compared_until.get().max(self.purge_watermark.get());
+        known.max(self.reported_current_until.get())
     }
 
     /// Whether the peer was seen lately.

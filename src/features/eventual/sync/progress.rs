@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use crate::base::clock;
 use crate::base::limits::EVENTUAL_CLOCK_ERROR_MS;
+use crate::base::payload::Payload;
 use crate::features::eventual::{PeerProgress, Stamp};
 
 use super::exchange::PeerSync;
@@ -86,6 +87,34 @@ impl PeerSync {
     pub(super) fn received_until(&self) -> Stamp {
         let from_all = self.horizon().unwrap_or_default().received_until;
         from_all.max(self.loaded_until.get())
+    }
+
+    /// What this node tells a peer at the end of a comparison. `sync/mod.rs` has the format.
+    pub(super) fn encode_progress(&self) -> Vec<u8> {
+        let peers = self.peers.borrow();
+        let current_until = peers.values().map(|peer| peer.current_until()).min();
+        let numbers = [
+            self.received_until().0,
+            current_until.unwrap_or_default().0,
+            self.membership_index.get().unwrap_or_default(),
+        ];
+        numbers.map(u64::to_le_bytes).concat()
+    }
+
+    /// Learns from a peer's `progress` which deletes all members have. This node adopts the peer's purge watermark, and
+    /// would otherwise take a member for stale with which it has not itself compared since.
+    pub(super) fn adopt_progress(&self, mut progress: &[u8]) -> Option<()> {
+        let (_, current_until) = (progress.read_u64()?, Stamp(progress.read_u64()?));
+        if self.membership_index.get() != Some(progress.read_u64()?) {
+            return None;
+        }
+        let until = current_until.min(self.purge_watermark.get());
+        for peer in self.peers.borrow().values() {
+            (peer.reported_current_until).update(|stamp| stamp.max(until));
+        }
+        // As in `Peer::horizon`, a watermark that stands in for dropped tombstones must be later.
+        self.loaded_until.update(|stamp| stamp.max(until.next()));
+        Some(())
     }
 
     pub(super) fn peer_progress(&self, peers: &[Rc<Peer>], now_ms: u64) -> PeerProgress {

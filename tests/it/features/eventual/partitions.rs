@@ -330,3 +330,37 @@ fn a_write_that_its_restarted_node_has_left_with_one_member_spreads() {
     });
     await_reply_on_all(&mut all, "GET relayed", &bulk("yes"));
 }
+
+/// Node 1 gets the purge watermark from node 0, and has not compared its keys with node 2 since it restarted.
+#[test]
+fn renewals_outlast_the_dropped_tombstones_of_expired_keys() {
+    let Some((mut cluster, mut all)) = partitionable_cluster_with(&["--maxmemory", "16mb"]) else {
+        return;
+    };
+    let restart_node_1 = |cluster: &mut Cluster, all: &mut [Connection]| {
+        cluster.stop(1);
+        cluster.start(1, &[]);
+        all[1] = select_eventual_database(cluster.connect(1));
+    };
+    let sets = Vec::from_iter((0..100).map(|n| format!("SET session:{n} v EX 20")));
+    all[0].pipeline(&sets).unwrap();
+    // The comparisons after a restart then cover the sessions.
+    std::thread::sleep(std::time::Duration::from_millis(1500));
+    restart_node_1(&mut cluster, &mut all);
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    cluster.network().isolate(2);
+    let renewals = Vec::from_iter((0..100).map(|n| format!("EXPIRE session:{n} 1000")));
+    let replies = all[2].pipeline(&renewals).unwrap();
+    assert!(replies.iter().all(|reply| *reply == integer(1)));
+    await_reply_on_all(&mut all[..2], "DBSIZE", &integer(0));
+    for start in (0..30_000).step_by(2000) {
+        let lines = Vec::from_iter((start..start + 2000).map(|n| format!("SET {n} 1 PX 1")));
+        all[0].pipeline(&lines).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    restart_node_1(&mut cluster, &mut all);
+    cluster.network().heal_link(1, 2);
+    await_complete_copies(&mut all[1..2]);
+    cluster.network().heal();
+    await_reply_on_all(&mut all, "DBSIZE", &integer(100));
+}
