@@ -6,7 +6,7 @@
 //!
 //! - Above half of it, the tombstone of an expired key is dropped as soon as the reachable members have it. That loses
 //!   no write. The unreachable member's copy of the key either expires by itself, or is covered by the watermark. The
-//!   exception is a key that has changed since that member's last comparison, and existed before the outage or was
+//!   exception is a key whose last change that member may have missed, and that existed before the outage or was
 //!   deleted during it. Such a key is *exposed*, and keeps its tombstone.
 //! - Above all of it, the other tombstones are dropped too, once they were compared with the reachable members. The
 //!   watermark rises at most to `received_until`, so it never covers a write that this node has not seen. What the
@@ -362,9 +362,11 @@ impl Replica {
         (position, tombstone): (u64, &Tombstone),
     ) -> bool {
         let (covered, outage_start) = (self.covered_until(), self.collector.progress.outage_start);
-        let newest = tombstone.stamps.newest_stamp;
+        let (progress, newest) = (&self.collector.progress, tombstone.stamps.newest_stamp);
+        // If another member's change is undelivered, that member finds the key exposed, and says so.
+        let delivered = (progress.delivered_to_all).min(progress.compared_with_reachable);
         covered < outage_start
-            && (newest > covered && newest <= outage_start
+            && (newest > covered.max(delivered) && newest <= outage_start
                 || tombstone.is_shared
                 || (metadata.exposed_keys).contains_key(&Hash64::from_sort_key(position)))
     }

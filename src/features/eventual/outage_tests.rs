@@ -335,6 +335,18 @@ fn evicting_old_keys_frees_memory_without_a_quorum() {
 }
 
 #[test]
+fn keys_that_were_delivered_since_the_last_comparison_expire_without_a_trace() {
+    let sets = Vec::from_iter((0..1000).map(|n| format!("set new{n} v px 4000")));
+    let sets = Vec::from_iter(sets.iter().map(String::as_str));
+    let mut outage = Outage::after(&["set replaced old"], &sets);
+    outage.progress.lacks_quorum = true;
+    outage.progress.delivered_to_all = Stamp::from_unix_ms(outage.cluster.now_ms);
+    outage.cluster.run(0, "set replaced new px 1");
+    assert!(outage.churn(&[], 0) < 160);
+    outage.heal_and_expect(&[("new0", None), ("replaced", None)]);
+}
+
+#[test]
 fn the_size_of_the_filter_does_not_depend_on_the_shard_count() {
     for shards in [1, 3] {
         let replica = &mut Node::new(shards).replicas[0];
