@@ -82,6 +82,6 @@ pub const EVENTUAL_TOMBSTONE_MEMORY_DIVISOR: u64 = 16;
 /// machine's memory, divided by this. It grows with the memory, because so does the time that a comparison takes.
 pub const EVENTUAL_BACKLOG_MEMORY_DIVISOR: u64 = 32;
 
-/// That delay, for each command and for each of its keys.
+/// That delay, counted from the client's previous write: for the command, and for each of its keys.
 pub const EVENTUAL_WRITE_DELAY_MS: u64 = 100;
 pub const EVENTUAL_WRITE_DELAY_MS_PER_KEY: u64 = 1;

@@ -323,19 +323,24 @@ impl EventualState {
     }
 
     /// Whether a client's command must wait, because this node or a peer cannot collect tombstones fast enough. Any
-    /// write can leave one, if only by an expiry. The wait is limited, since a broken link can stall the collection.
+    /// write can leave one, if only by an expiry. This limits the client's rate instead of stopping it, since a broken
+    /// link can stall the collection. A transaction waits as it is queued, so that it is not cut in two.
     #[inline]
     pub fn must_delay(&self, client: &mut Client, spec: &Spec, args: Args<'_>) -> bool {
         if !self.delays_writes() || !spec.writes() || !spec.has_keys() {
             return false;
         }
-        let now_ms = clock::monotonic_ms();
-        let until_ms = *client.delayed_until_ms.get_or_insert_with(|| {
-            let mut keys = 0;
-            spec.for_each_key(args, |_| keys += 1);
-            now_ms + EVENTUAL_WRITE_DELAY_MS + keys * EVENTUAL_WRITE_DELAY_MS_PER_KEY
-        });
-        client.is_postponed = now_ms < until_ms;
+        // A reply to a closed socket would break the connection before its other requests have run.
+        if client.has_peer_closed || client.session.is_exec_in_progress() {
+            return false;
+        }
+        let (now_ms, mut delay_ms) = (clock::monotonic_ms(), EVENTUAL_WRITE_DELAY_MS);
+        spec.for_each_key(args, |_| delay_ms += EVENTUAL_WRITE_DELAY_MS_PER_KEY);
+        let since_ms = client.delayed_since_ms.get_or_insert(now_ms);
+        client.is_postponed = now_ms < *since_ms + delay_ms;
+        if !client.is_postponed {
+            *since_ms = now_ms;
+        }
         client.is_postponed
     }
 

@@ -15,7 +15,6 @@ use crate::net::resp::Args;
 use super::Stamp;
 use super::model::{CrdtState, KeyStamps, Knowledge, reconcile};
 use super::replica::Replica;
-use super::tombstones::TOMBSTONE_BYTES;
 
 impl Replica {
     /// Removes expired keys, decrementing `budget` for each key checked. If `budget` reaches 0, more expired keys may
@@ -45,15 +44,6 @@ impl Replica {
             }
         }
         self.sink.take()
-    }
-
-    /// Whether an eviction frees memory although the tombstones are far over their budget. That is not so if they have no
-    /// bound, or if each key leaves one of its own size.
-    pub fn is_eviction_useful(&self, volatile_only: bool) -> bool {
-        let databases = || self.keyspace.databases();
-        let keys: usize = databases().map(|one| one.len()).sum();
-        let bytes: usize = databases().map(|one| one.memory_bytes()).sum();
-        self.peers_read_history && (!volatile_only || bytes > keys * TOMBSTONE_BYTES)
     }
 
     /// Evicts the oldest keys until about `bytes` are freed or the work limit for one call is reached. With

@@ -73,19 +73,22 @@ impl<H: Host> EventualRunner<'_, H> {
         };
         let for_node = |bytes: usize| (bytes * shards) as u64;
         let is_volatile = policy.is_some_and(|policy| policy.volatile);
-        // Such a policy leaves a tombstone for each key, and so needs room for them before it frees any.
-        let reserve = match is_volatile && replica.has_peers {
-            true => for_node(replica.collector.spare_bytes),
-            false => 0,
+        let (spare, excess) = (
+            replica.collector.spare_bytes,
+            replica.collector.excess_bytes,
+        );
+        let with_backlog_max = (in_use + for_node(spare) + limit / EVENTUAL_BACKLOG_MEMORY_DIVISOR)
+            .saturating_sub(for_node(excess));
+        let counted = match replica.has_peers {
+            // Each evicted key leaves a tombstone, which must not cause the next eviction.
+            true if is_volatile => with_backlog_max,
+            // Without a bound on the tombstones, they would displace all keys.
+            true if !replica.peers_read_history => with_backlog_max.min(in_use),
+            _ => in_use,
         };
         let headroom = limit / EVICTION_HEADROOM_DIVISOR;
-        let wanted = (in_use + reserve).saturating_sub(limit - headroom);
+        let wanted = counted.saturating_sub(limit - headroom);
         if wanted == 0 {
-            return false;
-        }
-        if for_node(replica.collector.excess_bytes) > limit / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR
-            && !replica.is_eviction_useful(is_volatile)
-        {
             self.state.is_memory_full = in_use > limit;
             return false;
         }

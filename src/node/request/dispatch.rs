@@ -469,7 +469,6 @@ impl Engine {
         if self.eventual.must_delay(client, spec, args) {
             return Flow::Retry;
         }
-        client.delayed_until_ms = None;
         if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
         {
             self.cache_script(spec, args);

@@ -224,6 +224,9 @@ impl Engine {
         }
         let (id, db) = (spec.id, transaction.db);
         let is_known = transaction.placement.is_unroutable() && self.outbox.routing.slots.is_none();
+        if is_unlogged && self.eventual.must_delay(client, spec, args) {
+            return Flow::Retry;
+        }
         let target = match is_unlogged || is_known {
             true => Placement::Anywhere,
             false => placement_in_transaction(

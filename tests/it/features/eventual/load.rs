@@ -145,3 +145,56 @@ fn a_node_delays_its_writes_for_a_peer_that_is_overrun() {
     assert!(was_delayed || !is_delaying());
     eventually("the delay ends", || !is_delaying());
 }
+
+#[test]
+fn a_delayed_transaction_is_not_cut_when_its_client_leaves() {
+    let cluster = cluster_with_a_small_node();
+    let connect = || select_eventual_database(cluster.connect(2));
+    let (mut flood, mut leaving, mut next) = (connect(), connect(), 0);
+    eventually("writes are delayed", || {
+        delete_new_keys(&mut flood, &mut next, 10_000);
+        cluster.info_field(2, "eventual", "eventual_delays_writes") == "1"
+    });
+    let lines = ["MULTI", "INCR {n}a", "INCR {n}b", "INCR {n}c", "INCR {n}d"];
+    leaving.pipeline(&lines).unwrap();
+    leaving.send(b"EXEC\r\n").unwrap();
+    // With the start of the reply unread, closing resets the connection.
+    leaving.stream().peek(&mut [0]).unwrap();
+    drop(leaving);
+    eventually("all commands have run", || {
+        flood.run("EXISTS {n}a {n}b {n}c {n}d") == integer(4)
+    });
+}
+
+/// These keys are smaller than the tombstones that their eviction leaves.
+#[test]
+fn a_full_cache_of_expiring_keys_stays_full_when_a_node_dies() {
+    let limit = ["--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru"];
+    let mut cluster = Cluster::on_loopback(3, &[&EVENTUAL_ARGS[..], &limit].concat());
+    cluster.bootstrap(3);
+    let (mut connection, mut next) = (select_eventual_database(cluster.connect(0)), 0);
+    let mut set_new_keys = || {
+        let script =
+            "for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1], 'EX', 3600) end";
+        let keys = Vec::from_iter((next..next + 500).map(|n| format!("{{{next}}}{n}")));
+        next += keys.len();
+        let (mut words, value) = (vec!["EVAL", script, "500"], "v".repeat(60));
+        words.extend(keys.iter().chain([&value]).map(String::as_str));
+        assert_eq!(connection.call(&words).unwrap(), Value::Nil, "after {next}");
+        std::thread::sleep(Duration::from_millis(20));
+        let Value::Int(size) = connection.run("DBSIZE") else {
+            panic!("DBSIZE has failed")
+        };
+        (size, next as i64 - size)
+    };
+    let full = loop {
+        if let (size, 1..) = set_new_keys() {
+            break size;
+        }
+    };
+    cluster.kill(2);
+    for _ in 0..60 {
+        let (size, _) = set_new_keys();
+        assert!(size > full / 2, "{size} of {full}");
+    }
+}
