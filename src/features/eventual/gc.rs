@@ -15,6 +15,7 @@ use crate::net::resp::Args;
 use super::Stamp;
 use super::model::{CrdtState, KeyStamps, Knowledge, reconcile};
 use super::replica::Replica;
+use super::tombstones::TOMBSTONE_BYTES;
 
 impl Replica {
     /// Removes expired keys, decrementing `budget` for each key checked. If `budget` reaches 0, more expired keys may
@@ -44,6 +45,14 @@ impl Replica {
             }
         }
         self.sink.take()
+    }
+
+    /// Whether an average key takes less memory than the tombstone and the messages that its eviction causes.
+    pub fn has_small_keys(&self) -> bool {
+        let databases = || self.keyspace.databases();
+        let keys: usize = databases().map(|one| one.len()).sum();
+        let bytes: usize = databases().map(|one| one.memory_bytes()).sum();
+        bytes < keys * 3 * TOMBSTONE_BYTES
     }
 
     /// Evicts the oldest keys until about `bytes` are freed or the work limit for one call is reached. With

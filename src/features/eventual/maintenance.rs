@@ -77,8 +77,9 @@ impl<H: Host> EventualRunner<'_, H> {
             replica.collector.spare_bytes,
             replica.collector.excess_bytes,
         );
-        let with_backlog_max = (in_use + for_node(spare) + limit / EVENTUAL_BACKLOG_MEMORY_DIVISOR)
-            .saturating_sub(for_node(excess));
+        let backlog_max = limit / EVENTUAL_BACKLOG_MEMORY_DIVISOR;
+        let with_backlog_max =
+            (in_use + for_node(spare) + backlog_max).saturating_sub(for_node(excess));
         let counted = match replica.has_peers {
             // Each evicted key leaves a tombstone, which must not cause the next eviction.
             true if is_volatile => with_backlog_max,
@@ -88,8 +89,11 @@ impl<H: Host> EventualRunner<'_, H> {
         };
         let headroom = limit / EVICTION_HEADROOM_DIVISOR;
         let wanted = counted.saturating_sub(limit - headroom);
-        if wanted == 0 {
-            self.state.is_memory_full = in_use > limit;
+        if wanted == 0 || is_volatile && for_node(excess) > backlog_max && replica.has_small_keys()
+        {
+            // A backlog ends by itself, and delays the writes meanwhile.
+            self.state.is_memory_full =
+                in_use > limit + for_node(replica.collector.backlog_bytes());
             return false;
         }
         if policy.is_some()

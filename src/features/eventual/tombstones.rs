@@ -6,7 +6,7 @@ use std::ops::RangeBounds;
 use super::model::{CounterContribution, CrdtState, KeyStamps, Stamp};
 
 /// The approximate memory of a tombstone without data, in a half-full B-tree.
-const TOMBSTONE_BYTES: usize = 2 * size_of::<(u64, Tombstone)>();
+pub const TOMBSTONE_BYTES: usize = 2 * size_of::<(u64, Tombstone)>();
 
 /// The record of a deleted or expired key.
 #[derive(Debug)]

@@ -166,10 +166,10 @@ fn a_delayed_transaction_is_not_cut_when_its_client_leaves() {
     });
 }
 
-/// These keys are smaller than the tombstones that their eviction leaves.
+/// These keys are hardly larger than the tombstones that their eviction leaves.
 #[test]
 fn a_full_cache_of_expiring_keys_stays_full_when_a_node_dies() {
-    let limit = ["--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru"];
+    let limit = ["--maxmemory", "32mb", "--maxmemory-policy", "volatile-lru"];
     let mut cluster = Cluster::on_loopback(3, &[&EVENTUAL_ARGS[..], &limit].concat());
     cluster.bootstrap(3);
     let (mut connection, mut next) = (select_eventual_database(cluster.connect(0)), 0);
@@ -177,11 +177,14 @@ fn a_full_cache_of_expiring_keys_stays_full_when_a_node_dies() {
         let script =
             "for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1], 'EX', 3600) end";
         let keys = Vec::from_iter((next..next + 500).map(|n| format!("{{{next}}}{n}")));
-        next += keys.len();
-        let (mut words, value) = (vec!["EVAL", script, "500"], "v".repeat(60));
+        let (mut words, value) = (vec!["EVAL", script, "500"], "v".repeat(100));
         words.extend(keys.iter().chain([&value]).map(String::as_str));
-        assert_eq!(connection.call(&words).unwrap(), Value::Nil, "after {next}");
-        std::thread::sleep(Duration::from_millis(20));
+        // The queues for the peers are large beside this limit, and can exceed it for a moment.
+        eventually("the keys are accepted", || {
+            connection.call(&words).unwrap() == Value::Nil
+        });
+        next += keys.len();
+        std::thread::sleep(Duration::from_millis(10));
         let Value::Int(size) = connection.run("DBSIZE") else {
             panic!("DBSIZE has failed")
         };
