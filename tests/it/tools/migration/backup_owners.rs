@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use quorate::storage::log::meta::MetaStore;
 use serde_json::Value as Json;
@@ -276,9 +277,15 @@ fn an_idle_original_makes_a_backup_that_its_copy_keeps() {
     snapshot(&site.path("data"), &site.path("copy"));
     original.signal(libc::SIGCONT);
     let mut copy = Node::start(&site.path("copy"), &[]);
+    // The original looks every 10 seconds. If it finds its file name locked by another backup, it waits a minute.
+    let mut next_backup = Instant::now();
     eventually("the copy's run in its backups", || {
-        site.back_up(&mut copy, "copy");
-        has_reason(&node_status(&original), "backup_unclear")
+        let is_noticed = has_reason(&node_status(&original), "backup_unclear");
+        if !is_noticed && Instant::now() >= next_backup {
+            site.back_up(&mut copy, "copy");
+            next_backup = Instant::now() + Duration::from_secs(15);
+        }
+        is_noticed
     });
     eventually("a restore to ask", || {
         original.output().matches(" keys, ").count() > 1
