@@ -209,16 +209,24 @@ impl CallSlots {
         slot.dispatch(id, dequeued, engine, &mut self.resolved)
     }
 
-    /// Dispatches standalone calls in order. Returns whether any was dispatched.
+    /// Dispatches standalone calls in order. One that is postponed then takes its turn like a session, so that it holds
+    /// up no others. Returns whether any was dispatched.
     fn dispatch_standalone_calls(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         while let Some(mut dequeued) = self.standalone_calls.pop_front() {
             let reserved = self.standalone_slot.take();
             let id = reserved.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
-            if self.dispatch(id, &mut dequeued, engine) != Progress::Done {
-                match self.get(id).is_some_and(|slot| {
-                    slot.client.has_subscriber_counts() || slot.client.awaits_revocation_lock
-                }) {
+            let progress = self.dispatch(id, &mut dequeued, engine);
+            let slot = &mut self.slots[slot_index_of(id)];
+            let client = &slot.client;
+            let keeps_slot = client.has_subscriber_counts() || client.awaits_revocation_lock;
+            if progress == Progress::Done {
+                any = true;
+            } else if client.is_postponed && !keeps_slot {
+                slot.undispatched_calls.push_back(dequeued);
+                self.waiting_sessions.push(id);
+            } else {
+                match keeps_slot {
                     true => self.standalone_slot = Some(id),
                     false => self.release(id),
                 }
@@ -226,7 +234,6 @@ impl CallSlots {
                 break;
             }
             self.standalone_in_flight += 1;
-            any = true;
         }
         any
     }

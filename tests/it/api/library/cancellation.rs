@@ -1,6 +1,7 @@
 //! Futures that are dropped before they resolve.
 
 use std::iter::repeat_n;
+use std::task::Poll;
 
 use quorate::{Error, Node, Reply, Session};
 
@@ -146,6 +147,23 @@ fn a_dropped_batch_leaves_no_transaction_open_and_no_database_selected() {
             );
         }
     }
+    stop_all([node]);
+}
+
+#[test]
+fn a_postponed_call_holds_up_no_other() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start(builder(folder.path(), 1));
+    run(&node, "CLIENT PAUSE 600000 WRITE");
+    let mut writes = [(); 2].map(|()| node.execute(["INCR", "n"]));
+    assert!(writes.iter_mut().all(|one| poll_once(one).is_pending()));
+    let mut read = node.execute(["EXISTS", "n"]);
+    eventually("the read is answered", || {
+        poll_once(&mut read) == Poll::Ready(Ok(Reply::Int(0)))
+    });
+    run(&node, "CLIENT UNPAUSE");
+    assert!(writes.into_iter().all(|one| one.wait().is_ok()));
+    assert_eq!(run(&node, "INCR n"), Reply::Int(3));
     stop_all([node]);
 }
 
