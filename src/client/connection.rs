@@ -126,8 +126,8 @@ pub struct Client {
     pub awaits_replicas: bool,
     /// The next request waits for an event that wakes no client, such as the end of a `CLIENT PAUSE`.
     pub is_postponed: bool,
-    /// The monotonic time from which an overrun eventual database counts the delay of the client's next write.
-    pub delayed_since_ms: Option<u64>,
+    /// The monotonic time in µs that the client's writes have used up, once an eventual database has paced them.
+    pub paced_until_us: Option<u64>,
     /// When the next request was first dispatched, if it had to wait.
     pub postponed_since: Option<Instant>,
     /// The reply slot whose request is being timed.

@@ -75,13 +75,19 @@ pub const EVENTUAL_ANTI_ENTROPY_BYTES_PER_MS: usize = 32 * 1024;
 /// while a node is unreachable.
 pub const EVENTUAL_TOMBSTONE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Nor may they take more than `maxmemory` divided by this.
+/// Nor may they take more than the members' lowest `maxmemory` divided by this.
 pub const EVENTUAL_TOMBSTONE_MEMORY_DIVISOR: u64 = 16;
 
-/// Writes are delayed while the tombstones that await other nodes exceed that limit by `maxmemory`, or else the
+/// Writes are delayed while the tombstones that await other nodes exceed that limit by that `maxmemory`, or else the
 /// machine's memory, divided by this. It grows with the memory, because so does the time that a comparison takes.
 pub const EVENTUAL_BACKLOG_MEMORY_DIVISOR: u64 = 32;
 
-/// That delay, counted from the client's previous write: for the command, and for each of its keys.
-pub const EVENTUAL_WRITE_DELAY_MS: u64 = 100;
-pub const EVENTUAL_WRITE_DELAY_MS_PER_KEY: u64 = 1;
+/// The rate of those writes halves whenever a node has admitted as many keys as would take the smallest member's memory,
+/// divided by this, in tombstones.
+pub const EVENTUAL_PACING_MEMORY_DIVISOR: u64 = 1024;
+
+/// The unused time that a delayed client keeps. It may be retried only once per tick.
+pub const EVENTUAL_PACING_CREDIT_MS: u64 = 100;
+
+/// A write that has been delayed for this long is refused.
+pub const EVENTUAL_WRITE_DELAY_MS_MAX: u64 = 30_000;

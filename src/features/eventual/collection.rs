@@ -28,7 +28,7 @@
 //! brings a node the others' knowledge.
 //!
 //! Writes can outrun the comparisons, also without an outage. The excess that only waits for reachable members is the
-//! *backlog*. If that grows too large, all nodes delay their writes (`EventualState::must_delay`).
+//! *backlog*. If that grows too large, all nodes delay their writes (`pacing.rs`).
 
 use std::sync::Arc;
 

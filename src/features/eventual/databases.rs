@@ -12,12 +12,10 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::ErrorCode;
 use crate::base::layout::Layout;
-use crate::base::limits::{
-    EVENTUAL_FINAL_SYNC_STALL_MS, EVENTUAL_WRITE_DELAY_MS, EVENTUAL_WRITE_DELAY_MS_PER_KEY,
-};
+use crate::base::limits::EVENTUAL_FINAL_SYNC_STALL_MS;
 use crate::base::metrics::Fields;
 use crate::catalog::{Catalog, CatalogChange, Feature};
-use crate::client::{Client, DirectCommands};
+use crate::client::DirectCommands;
 use crate::command::{Flags, Spec, eventual_db_error};
 use crate::data::keyspace::Keyspace;
 use crate::net::resp::{Args, Error, Failure, Reply};
@@ -29,6 +27,7 @@ use super::deleted_keys::DeletedKeys;
 use super::host::Message;
 use super::model::Stamp;
 use super::order::{CommandOrder, Ticket};
+use super::pacing::Pacer;
 use super::replica::{Replica, ReplicaStats};
 use super::sync::{PeerSync, SyncStatus};
 
@@ -42,6 +41,7 @@ pub struct Shared {
     pub(super) order: CommandOrder<(Vec<u8>, Caller)>,
     /// The sum of the cores' `backlog_bytes`.
     backlog_bytes: AtomicUsize,
+    pub(super) pacer: Pacer,
 }
 
 impl Shared {
@@ -50,6 +50,7 @@ impl Shared {
             deleted_keys: Arc::default(),
             order: CommandOrder::new(cores),
             backlog_bytes: AtomicUsize::new(0),
+            pacer: Pacer::default(),
         }
     }
 }
@@ -86,6 +87,10 @@ pub struct EventualState {
     backlog_bytes: usize,
     /// Writes add tombstones faster than this node can collect them.
     pub(super) is_overrun: bool,
+    /// The memory by which the backlog and the pace of writes are measured.
+    pub(super) smallest_memory_bytes: u64,
+    /// The lowest `maxmemory` that a member has published.
+    lowest_published_limit: Option<u64>,
 }
 
 /// An [`EventualState`] together with what it needs to run commands or change keys: its core (`host`), the catalog
@@ -129,6 +134,8 @@ impl EventualState {
             is_memory_full: false,
             backlog_bytes: 0,
             is_overrun: false,
+            smallest_memory_bytes: 0,
+            lowest_published_limit: None,
         }
     }
 
@@ -155,6 +162,7 @@ impl EventualState {
         if databases != self.database_mask {
             self.set_databases(databases, shard);
         }
+        self.lowest_published_limit = catalog.memory_limits().map(|(_, bytes)| bytes).min();
         if let Some(replica) = &mut self.replica {
             replica.peers_read_history = catalog.supports(Feature::EventualHistory);
             for db in (0..16).filter(|db| databases >> db & 1 != 0) {
@@ -229,6 +237,9 @@ impl EventualState {
             .sync
             .as_ref()
             .map_or_else(SyncStatus::default, |sync| sync.tick(is_removed));
+        if !self.delays_writes() {
+            self.shared.pacer.reset();
+        }
         // Also if it is unchanged: a core that applies the catalog later than this one resets its status.
         (0..self.layout.cores).for_each(|core| out.send(core, Message::SyncStatus(status)));
     }
@@ -303,6 +314,13 @@ impl EventualState {
         is_oom.then(|| Error::OUT_OF_MEMORY.into())
     }
 
+    /// The lowest `maxmemory` of any member, given this node's. Tombstones must fit in that on every node, because the
+    /// leader holds its own memory use against it.
+    pub(super) fn lowest_limit(&self, own_limit: u64) -> Option<u64> {
+        let own = (own_limit > 0).then_some(own_limit);
+        own.into_iter().chain(self.lowest_published_limit).min()
+    }
+
     /// Publishes this core's backlog of tombstones, and compares the node's with its limit.
     pub(super) fn set_backlog(&mut self, bytes: usize, node_bytes_max: usize) {
         let total = &self.shared.backlog_bytes;
@@ -315,33 +333,6 @@ impl EventualState {
             // The peers learn of it with the push.
             self.next_push_ms = 0;
         }
-    }
-
-    #[inline]
-    fn delays_writes(&self) -> bool {
-        self.is_overrun || self.status.is_peer_overrun
-    }
-
-    /// Whether a client's command must wait, because this node or a peer cannot collect tombstones fast enough. Any
-    /// write can leave one, if only by an expiry. This limits the client's rate instead of stopping it, since a broken
-    /// link can stall the collection. A transaction waits as it is queued, so that it is not cut in two.
-    #[inline]
-    pub fn must_delay(&self, client: &mut Client, spec: &Spec, args: Args<'_>) -> bool {
-        if !self.delays_writes() || !spec.writes() || !spec.has_keys() {
-            return false;
-        }
-        // A reply to a closed socket would break the connection before its other requests have run.
-        if client.has_peer_closed || client.session.is_exec_in_progress() {
-            return false;
-        }
-        let (now_ms, mut delay_ms) = (clock::monotonic_ms(), EVENTUAL_WRITE_DELAY_MS);
-        spec.for_each_key(args, |_| delay_ms += EVENTUAL_WRITE_DELAY_MS_PER_KEY);
-        let since_ms = client.delayed_since_ms.get_or_insert(now_ms);
-        client.is_postponed = now_ms < *since_ms + delay_ms;
-        if !client.is_postponed {
-            *since_ms = now_ms;
-        }
-        client.is_postponed
     }
 
     /// The keys of a database, if it is eventual.

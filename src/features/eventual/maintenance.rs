@@ -32,14 +32,13 @@ impl<H: Host> EventualRunner<'_, H> {
         let limit = self.config.memory_bytes_max(memory::total_bytes());
         let in_use = self.host.used_bytes(|| self.state.stats().bytes);
         let is_nearly_full = limit > 0 && in_use > limit - limit / EVICTION_HEADROOM_DIVISOR;
-        self.update_backlog(limit);
+        let lowest_limit = self.state.lowest_limit(limit);
+        self.update_backlog(lowest_limit);
         let Some(replica) = &mut self.state.replica else {
             return false;
         };
-        let tombstone_bytes = match (limit / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR) as usize {
-            0 => EVENTUAL_TOMBSTONE_BYTES_MAX,
-            share => share.min(EVENTUAL_TOMBSTONE_BYTES_MAX),
-        };
+        let share = lowest_limit.unwrap_or(u64::MAX) / EVENTUAL_TOMBSTONE_MEMORY_DIVISOR;
+        let tombstone_bytes = (share as usize).min(EVENTUAL_TOMBSTONE_BYTES_MAX);
         replica.set_tombstone_budget(tombstone_bytes, is_nearly_full);
         let is_collecting = replica.collect_tombstones(now_ms);
         let mut changes = replica.expire(now_ms, &mut budget, events);
@@ -53,12 +52,10 @@ impl<H: Host> EventualRunner<'_, H> {
         budget == 0 || is_collecting || is_sweeping || is_evicting || has_unsent
     }
 
-    /// Decides whether the node is overrun by tombstones, given `maxmemory`.
-    fn update_backlog(&mut self, limit: u64) {
-        let memory_bytes = match limit {
-            0 => memory::total_bytes(),
-            limit => limit,
-        };
+    /// Decides whether the node is overrun by tombstones.
+    fn update_backlog(&mut self, lowest_limit: Option<u64>) {
+        let memory_bytes = lowest_limit.unwrap_or_else(memory::total_bytes);
+        self.state.smallest_memory_bytes = memory_bytes;
         let bytes_max = (memory_bytes / EVENTUAL_BACKLOG_MEMORY_DIVISOR) as usize;
         let replica = self.state.replica.as_ref();
         let bytes = replica.map_or(0, |replica| replica.collector.backlog_bytes());

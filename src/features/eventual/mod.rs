@@ -13,6 +13,7 @@
 //! | `model/` | the CRDT of one key |
 //! | `replica.rs`, `metadata.rs`, `merging.rs` | how a replica stores, changes and merges those states |
 //! | `gc.rs`, `tombstones.rs`, `collection.rs`, `deleted_keys.rs` | expiry and eviction; tombstones and their collection |
+//! | `pacing.rs` | the delay of writes that outrun that collection |
 //! | `sync/` | the protocol between nodes |
 //!
 //! Invariants
@@ -22,7 +23,8 @@
 //! - No write is rejected that the node has not had before, unless it is below the floor.
 //! - An expiry is no delete. It leaves a tombstone too, which a renewal on another node overrides.
 //! - A write's timestamp exceeds every timestamp that its node has seen for the key, despite clock skew.
-//! - A command has one timestamp. Two that write several keys, and share one, never have the same.
+//! - A command has one timestamp, unless a wrong clock has put one of its keys over a second ahead. Two that write
+//!   several keys, and share one, never have the same if their nodes know the same members.
 //! - Writes to an eventual database never enter the Raft log, and never wait for Raft.
 //!
 //! `command/eventual.rs` decides which commands are allowed, because scripts need that check too.
@@ -37,6 +39,7 @@ mod merging;
 mod metadata;
 mod model;
 mod order;
+mod pacing;
 mod record;
 mod replica;
 mod routing;

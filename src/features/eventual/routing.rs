@@ -34,7 +34,8 @@ const CROSS_SLOT: Error = Error::from_static(
      MSETNX need that",
 );
 
-const NO_REPLICA: Error = Error::from_static("ERR this core has no part of the database");
+const NOT_EVENTUAL: Error =
+    Error::from_static("ERR eventual-databases has changed while the command was running");
 
 pub const WATCH_UNSUPPORTED: Error = Error::from_static(
     "ERR WATCH is refused in an eventual database: other nodes may write at the same moment. Use a database \
@@ -277,8 +278,10 @@ impl<H: Host> EventualRunner<'_, H> {
         });
         let now_ms = self.now_ms;
         let is_memory_full = self.state.is_out_of_memory();
+        // The cores apply a change of the setting one by one.
+        let found = found.filter(|(header, ..)| self.state.is_eventually_consistent(header.db));
         let Some((header, spec, args)) = found else {
-            return Reply::Error(NO_REPLICA);
+            return Reply::Error(NOT_EVENTUAL);
         };
         let request = replica::Request {
             spec,
@@ -294,7 +297,7 @@ impl<H: Host> EventualRunner<'_, H> {
             _ => self.take_turn(|replica| replica.prepare(&request, None)),
         };
         let Some(replica) = &mut self.state.replica else {
-            return Reply::Error(NO_REPLICA);
+            return Reply::Error(NOT_EVENTUAL);
         };
         let (timing, mut result) = (self.host.start_nested(spec, args), Reply::Null);
         self.host.set_caller(caller);

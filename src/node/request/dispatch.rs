@@ -1,8 +1,9 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
 use crate::base::config::{Consistency, Durability};
-use crate::base::error::Unavailable;
+use crate::base::error::{ErrorCode, Unavailable};
 use crate::base::hint::unlikely;
+use crate::base::limits::EVENTUAL_WRITE_DELAY_MS_MAX;
 use crate::base::metrics::error_reply_total;
 use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
@@ -25,6 +26,7 @@ use super::monitor;
 use super::monitor::is_immediate_in_multi;
 use super::routing::refusal_of_earlier_write;
 use super::sampling::sample_request;
+use super::user_lease::waited_ms;
 use super::write::wakeups::{must_await_waiters, must_transaction_await_waiters};
 
 /// A request's command, or the error from looking it up.
@@ -467,7 +469,7 @@ impl Engine {
             };
         }
         if self.eventual.must_delay(client, spec, args) {
-            return Flow::Retry;
+            return self.delay_eventual_write(client);
         }
         if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
         {
@@ -475,7 +477,22 @@ impl Engine {
         }
         let flow = self.eventual().execute(client, request);
         client.session.is_last_write_eventual |= flow.is_ok() && spec.writes();
+        if matches!(flow, Ok(Flow::Continue)) {
+            self.eventual.record_write(client, spec, args);
+        }
         flow.unwrap_or_else(|error| self.refuse(client, error))
+    }
+
+    /// Postpones a write that an overrun eventual database does not take yet, unless it has waited too long.
+    #[cold]
+    pub(super) fn delay_eventual_write(&mut self, client: &mut Client) -> Flow {
+        const OVERRUN: &str = "the command has not run: the eventual databases cannot collect the tombstones of \
+            deleted and expired keys fast enough, see INFO eventual";
+        if waited_ms(client) >= EVENTUAL_WRITE_DELAY_MS_MAX {
+            return self.refuse(client, ErrorCode::TryAgain.with(OVERRUN));
+        }
+        client.is_postponed = true;
+        Flow::Retry
     }
 }
 

@@ -224,8 +224,11 @@ impl Engine {
         }
         let (id, db) = (spec.id, transaction.db);
         let is_known = transaction.placement.is_unroutable() && self.outbox.routing.slots.is_none();
-        if is_unlogged && self.eventual.must_delay(client, spec, args) {
-            return Flow::Retry;
+        if is_unlogged {
+            if self.eventual.must_delay(client, spec, args) {
+                return self.delay_eventual_write(client);
+            }
+            self.eventual.record_write(client, spec, args);
         }
         let target = match is_unlogged || is_known {
             true => Placement::Anywhere,

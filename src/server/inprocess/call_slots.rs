@@ -113,6 +113,7 @@ impl CallSlots {
         (slot.is_used, slot.session, slot.client.last_write_batch) = (true, session, 0);
         slot.client.forwarding.write_positions.clear();
         slot.client.backlog = Backlog::default();
+        slot.client.paced_until_us = None;
         slot.client.keeps_error_tags = true;
         slot.client.has_strict_levels = proxied.is_some();
         slot.client.session = Session {

@@ -403,10 +403,11 @@ impl Connection {
         self.close_if_eof(is_paused);
     }
 
-    /// Handles a failed receive or send. A client that closes right after a revocation wants it to run, and the reply to
-    /// an earlier request causes a reset. So the connection stays until that has been dispatched.
+    /// Handles a failed receive or send. A client that closes right after a revocation or a paced write wants it to run,
+    /// and the reply to an earlier request causes a reset. So the connection stays until that has been dispatched.
     pub fn on_socket_error(&mut self, is_paused: bool) {
-        match self.phase == Phase::Open && self.client.awaits_revocation_lock {
+        let is_held = self.client.awaits_revocation_lock || self.client.paced_until_us.is_some();
+        match self.phase == Phase::Open && is_held {
             true => self.on_eof(is_paused),
             false => self.phase = Phase::Broken,
         }

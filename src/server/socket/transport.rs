@@ -173,7 +173,11 @@ impl Transport {
         marks: &mut ReplyMarks,
     ) -> io::Result<bool> {
         self.send_in_flight = false;
-        self.sent_bytes += result?;
+        // The connection may stay to run its remaining requests. Their replies must not follow a gap.
+        self.sent_bytes += result.inspect_err(|_| {
+            self.socket.shutdown_write();
+            self.release_buffers();
+        })?;
         if self.sent_bytes > 0 {
             marks.on_sent(self.unreadable_bytes());
         }

@@ -1,9 +1,11 @@
 //! Concurrent commands of several keys, and writes that outrun the collection of their tombstones.
 
+use std::iter::once;
+use std::ops::Range;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use crate::kit::{Cluster, Connection, Server, Value, eventually, integer, ok};
+use crate::kit::{Cluster, Connection, Server, Value, bulk, eventually, integer, ok};
 
 use super::{EVENTUAL_ARGS, connect_to_eventual_database, select_eventual_database};
 
@@ -98,7 +100,14 @@ fn cluster_with_a_small_node() -> Cluster {
     let mut cluster = Cluster::on_loopback(3, &EVENTUAL_ARGS).with_cores(&[2, 1, 2]);
     cluster.bootstrap(3);
     assert_eq!(cluster.connect(2).run("CONFIG SET maxmemory 32mb"), ok());
+    eventually("all nodes know the limit", || {
+        (0..3).all(|node| cluster.info_field(node, "memory", "maxmemory_smallest") != "0")
+    });
     cluster
+}
+
+fn is_delaying(cluster: &Cluster, node: usize) -> bool {
+    cluster.info_field(node, "eventual", "eventual_delays_writes") == "1"
 }
 
 fn tombstones(cluster: &Cluster, node: usize) -> usize {
@@ -106,69 +115,127 @@ fn tombstones(cluster: &Cluster, node: usize) -> usize {
     count.parse().unwrap()
 }
 
+fn command_on(name: &str, keys: Range<usize>, value: &str) -> String {
+    String::from_iter(once(name.into()).chain(keys.map(|n| format!(" k{n}{value}"))))
+}
+
 fn delete_new_keys(connection: &mut Connection, next: &mut usize, count: usize) {
-    let keys = Vec::from_iter((*next..*next + count).map(|n| format!("k{n}")));
+    let line = command_on("DEL", *next..*next + count, "");
     *next += count;
-    assert_eq!(
-        connection.run(&format!("DEL {}", keys.join(" "))),
-        integer(0)
-    );
+    assert_eq!(connection.run(&line), integer(0));
+}
+
+/// Deletes keys until the connection's node delays writes.
+fn overrun(cluster: &Cluster, node: usize, connection: &mut Connection) {
+    let mut next = 0;
+    eventually("writes are delayed", || {
+        if tombstones(cluster, node) < 30_000 {
+            delete_new_keys(connection, &mut next, 10_000);
+        }
+        is_delaying(cluster, node)
+    });
 }
 
 #[test]
 fn a_flood_of_deletes_is_slowed_to_the_rate_of_the_comparisons() {
+    const KEYS: usize = 160_000;
     let cluster = cluster_with_a_small_node();
-    let (mut connection, mut next) = (select_eventual_database(cluster.connect(2)), 0);
-    while next < 100_000 {
-        delete_new_keys(&mut connection, &mut next, 1000);
-        let count = tombstones(&cluster, 2);
-        assert!(count < 45_000, "{count} after {next}");
+    let connect = || select_eventual_database(cluster.connect(0));
+    let mut connections = Vec::from_iter((0..200).map(|_| connect()));
+    for first in (0..KEYS / 2).step_by(1000) {
+        let line = command_on("MSET", first..first + 1000, " v");
+        assert_eq!(connections[0].run(&line), ok());
+    }
+    for round in (0..KEYS).step_by(100 * connections.len()) {
+        for (first, connection) in (round..).step_by(100).zip(&mut connections) {
+            let line = command_on("DEL", first..first + 100, "") + "\r\n";
+            connection.send(line.as_bytes()).unwrap();
+        }
+        for connection in &mut connections {
+            let expected = integer(if round < KEYS / 2 { 100 } else { 0 });
+            assert_eq!(connection.reply().unwrap(), expected);
+        }
+        let count = tombstones(&cluster, 0).max(tombstones(&cluster, 2));
+        assert!(count < 70_000, "{count} after {round}");
     }
     assert_eq!(cluster.connect(2).run("SET replicated yes"), ok());
 }
 
 #[test]
-fn a_node_delays_its_writes_for_a_peer_that_is_overrun() {
+fn clients_that_leave_at_once_are_slowed_too_and_lose_no_write() {
     let cluster = cluster_with_a_small_node();
-    let (mut connection, mut next) = (select_eventual_database(cluster.connect(0)), 0);
-    let is_delaying = || cluster.info_field(0, "eventual", "eventual_delays_writes") == "1";
+    let connect = || select_eventual_database(cluster.connect(2));
+    let (mut observer, all) = (connect(), Vec::from_iter((0..120).map(|_| connect())));
+    overrun(&cluster, 2, &mut observer);
+    for (first, mut leaving) in (1_000_000..).step_by(500).zip(all) {
+        let [one, two] =
+            [first, first + 250].map(|start| command_on("DEL", start..start + 250, ""));
+        // The reply to the PING resets the connection.
+        let lines = format!("PING\r\n{one}\r\n{two}\r\nINCR done\r\n");
+        leaving.send(lines.as_bytes()).unwrap();
+    }
+    eventually("all writes have run", || {
+        let is_done = observer.run("GET done") == bulk("120");
+        let count = tombstones(&cluster, 2);
+        assert!(count < 60_000, "{count}");
+        is_done
+    });
+}
+
+#[test]
+fn a_node_delays_its_writes_for_a_peer_that_is_overrun() {
+    let mut cluster = Cluster::on_loopback(4, &EVENTUAL_ARGS);
+    cluster.bootstrap(4);
+    let [mut connection, mut peer] = [0, 1].map(|n| select_eventual_database(cluster.connect(n)));
+    // Without a quorum, node 0 does not learn of the limit.
+    cluster.kill(2);
+    cluster.kill(3);
+    assert_eq!(peer.run("CONFIG SET maxmemory 32mb"), ok());
+    let mut next = 0;
     eventually("writes are delayed", || {
-        if tombstones(&cluster, 2) < 30_000 {
+        if tombstones(&cluster, 1) < 40_000 {
             delete_new_keys(&mut connection, &mut next, 10_000);
         }
-        is_delaying()
+        is_delaying(&cluster, 0)
     });
+    eventually("the delay ends", || !is_delaying(&cluster, 0));
+}
+
+#[test]
+fn a_transaction_is_delayed_as_it_is_queued() {
+    let cluster = cluster_with_a_small_node();
+    let mut connection = select_eventual_database(cluster.connect(0));
+    overrun(&cluster, 0, &mut connection);
     let started = Instant::now();
-    let lines = ["MULTI", "SET k 1", "INCR k", "EXEC", "GET k"];
+    let delete = command_on("DEL", 0..100, "");
+    let lines = ["MULTI", &delete, "INCRBY k 2", "EXEC", "GET k"];
     assert_eq!(connection.pipeline(&lines).unwrap()[4].text(), "2");
     let was_delayed = started.elapsed() >= Duration::from_millis(100);
-    assert!(was_delayed || !is_delaying());
-    eventually("the delay ends", || !is_delaying());
+    assert!(was_delayed || !is_delaying(&cluster, 0));
+    eventually("the delay ends", || !is_delaying(&cluster, 0));
 }
 
 #[test]
 fn a_delayed_transaction_is_not_cut_when_its_client_leaves() {
     let cluster = cluster_with_a_small_node();
     let connect = || select_eventual_database(cluster.connect(2));
-    let (mut flood, mut leaving, mut next) = (connect(), connect(), 0);
-    eventually("writes are delayed", || {
-        delete_new_keys(&mut flood, &mut next, 10_000);
-        cluster.info_field(2, "eventual", "eventual_delays_writes") == "1"
-    });
-    let lines = ["MULTI", "INCR {n}a", "INCR {n}b", "INCR {n}c", "INCR {n}d"];
+    let (mut flood, mut leaving) = (connect(), connect());
+    overrun(&cluster, 2, &mut flood);
+    let writes = (0..4).map(|n| command_on("MSET", 30 * n..30 * (n + 1), "{n} v"));
+    let lines = Vec::from_iter(once("MULTI".into()).chain(writes));
     leaving.pipeline(&lines).unwrap();
     leaving.send(b"EXEC\r\n").unwrap();
     // With the start of the reply unread, closing resets the connection.
     leaving.stream().peek(&mut [0]).unwrap();
     drop(leaving);
     eventually("all commands have run", || {
-        flood.run("EXISTS {n}a {n}b {n}c {n}d") == integer(4)
+        flood.run(&command_on("EXISTS", 0..120, "{n}")) == integer(120)
     });
 }
 
 /// These keys are hardly larger than the tombstones that their eviction leaves.
 #[test]
-fn a_full_cache_of_expiring_keys_stays_full_when_a_node_dies() {
+fn a_full_cache_of_expiring_keys_stays_full_when_a_node_restarts() {
     let limit = ["--maxmemory", "32mb", "--maxmemory-policy", "volatile-lru"];
     let mut cluster = Cluster::on_loopback(3, &[&EVENTUAL_ARGS[..], &limit].concat());
     cluster.bootstrap(3);
@@ -199,5 +266,15 @@ fn a_full_cache_of_expiring_keys_stays_full_when_a_node_dies() {
     for _ in 0..60 {
         let (size, _) = set_new_keys();
         assert!(size > full / 2, "{size} of {full}");
+    }
+    cluster.start(2, &[]);
+    let mut restarted = select_eventual_database(cluster.connect(2));
+    for _ in 0..100 {
+        std::thread::sleep(Duration::from_millis(100));
+        let size = restarted.run("DBSIZE");
+        assert!(
+            matches!(size, Value::Int(n) if n > full / 2),
+            "{size:?} of {full}"
+        );
     }
 }

@@ -1,0 +1,150 @@
+//! Slows down the writes while a node is *overrun*: they leave tombstones faster than it can collect them
+//! (`collection.rs`). Any write can leave one, if only by an expiry.
+//!
+//! Each client may write one *step* of keys per second, and that rate halves with each step that the node admits. So
+//! the admitted keys grow only with the logarithm of the overrun's duration, however many clients there are, and
+//! clients that write little wait least.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::base::clock;
+use crate::base::limits::{EVENTUAL_PACING_CREDIT_MS, EVENTUAL_PACING_MEMORY_DIVISOR};
+use crate::client::Client;
+use crate::command::Spec;
+use crate::net::resp::Args;
+
+use super::databases::EventualState;
+use super::tombstones::TOMBSTONE_BYTES;
+
+/// What a node has admitted since the overrun began.
+#[derive(Default)]
+pub struct Pacer {
+    /// The last monotonic time without an overrun, in µs.
+    start_us: AtomicU64,
+    admitted_keys: AtomicU64,
+}
+
+/// A client's next write.
+#[derive(Clone, Copy)]
+struct Write {
+    keys: u64,
+    /// The size of a step, in keys.
+    step: u64,
+    /// On the monotonic clock.
+    now_us: u64,
+}
+
+const CREDIT_US: u64 = EVENTUAL_PACING_CREDIT_MS * 1000;
+
+impl Pacer {
+    pub fn reset(&self) {
+        self.start_us.store(clock::monotonic_ms() * 1000, Relaxed);
+        self.admitted_keys.store(0, Relaxed);
+    }
+
+    /// When a write may run, at the current rate.
+    fn due_us(&self, paced_until_us: &mut Option<u64>, write: Write) -> u64 {
+        let used_us = paced_until_us.get_or_insert(write.now_us.saturating_sub(CREDIT_US));
+        let used_us = (*used_us).max(self.start_us.load(Relaxed).saturating_sub(CREDIT_US));
+        let steps = |keys: u64| keys as f64 / write.step as f64;
+        let seconds = steps(write.keys) * steps(self.admitted_keys.load(Relaxed)).exp2();
+        used_us.saturating_add((seconds * 1e6) as u64)
+    }
+
+    fn record(&self, paced_until_us: &mut Option<u64>, write: Write) {
+        let due_us = self.due_us(paced_until_us, write);
+        *paced_until_us = Some(due_us.clamp(write.now_us.saturating_sub(CREDIT_US), write.now_us));
+        self.admitted_keys.fetch_add(write.keys, Relaxed);
+    }
+}
+
+impl EventualState {
+    #[inline]
+    pub(super) fn delays_writes(&self) -> bool {
+        self.is_overrun || self.status.is_peer_overrun
+    }
+
+    /// Whether a client's command must wait. If it then runs, pass it to [`EventualState::record_write`].
+    #[inline]
+    pub fn must_delay(&self, client: &mut Client, spec: &Spec, args: Args<'_>) -> bool {
+        self.delays_writes()
+            && self.paced_write(client, spec, args).is_some_and(|write| {
+                write.now_us < self.shared.pacer.due_us(&mut client.paced_until_us, write)
+            })
+    }
+
+    /// Charges a command to its client and to the node.
+    #[inline]
+    pub fn record_write(&self, client: &mut Client, spec: &Spec, args: Args<'_>) {
+        if self.delays_writes()
+            && let Some(write) = self.paced_write(client, spec, args)
+        {
+            self.shared.pacer.record(&mut client.paced_until_us, write);
+        }
+    }
+
+    /// `None` for a command that is not paced. Those of a transaction are paced as they are queued, so that it is not
+    /// cut in two.
+    #[cold]
+    fn paced_write(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Write> {
+        if !spec.writes() || !spec.has_keys() || client.session.is_exec_in_progress() {
+            return None;
+        }
+        let mut keys = 0;
+        spec.for_each_key(args, |_| keys += 1);
+        let step_bytes = self.smallest_memory_bytes / EVENTUAL_PACING_MEMORY_DIVISOR;
+        (keys > 0).then(|| Write {
+            keys,
+            step: (step_bytes / TOMBSTONE_BYTES as u64).max(1),
+            now_us: clock::monotonic_ms() * 1000,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: u64 = 1000;
+
+    /// Clients that always have a write of the given number of keys try it every 10 ms. Returns how often each has run.
+    fn run(sizes: &[u64], seconds: u64, reconnects: bool) -> Vec<u64> {
+        let pacer = Pacer::default();
+        let mut clients = vec![(None, 0); sizes.len()];
+        for tick in 100..100 * (1 + seconds) {
+            for ((pace, count), &keys) in clients.iter_mut().zip(sizes) {
+                let write = Write {
+                    keys,
+                    step: STEP,
+                    now_us: tick * 10_000,
+                };
+                while pacer.due_us(pace, write) <= write.now_us {
+                    pacer.record(pace, write);
+                    *count += 1;
+                    if reconnects {
+                        *pace = None;
+                    }
+                }
+            }
+        }
+        clients.into_iter().map(|(_, count)| count).collect()
+    }
+
+    #[test]
+    fn more_clients_and_more_time_add_few_keys() {
+        for (clients, keys, seconds) in [(1, 1, 60), (400, 100, 60), (5000, 1, 10), (50, 900, 300)]
+        {
+            for reconnects in [false, true] {
+                let writes: u64 = run(&vec![keys; clients], seconds, reconnects).iter().sum();
+                let steps = writes * keys / STEP;
+                assert!((3..20).contains(&steps), "{clients} x {keys}: {steps}");
+            }
+        }
+    }
+
+    #[test]
+    fn small_writes_go_on_beside_a_flood() {
+        let counts = run(&[&[100; 400][..], &[1]].concat(), 4, false);
+        assert!(counts[400] > 100, "{}", counts[400]);
+    }
+}
