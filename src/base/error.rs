@@ -24,6 +24,10 @@ pub const REMOVED_MESSAGE: &str = "this node was removed from its cluster: conne
 pub const DIVERGED_MESSAGE: &str =
     "this node's data differs from the majority's: use another node, and see RAFT DIFF";
 
+/// Why a write to an eventual database waits no longer.
+pub const OVERRUN_MESSAGE: &str = "the command has not run: the eventual databases cannot collect the tombstones of \
+    deleted and expired keys fast enough, see INFO eventual";
+
 /// Why a proposal or a read could not be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unavailable {

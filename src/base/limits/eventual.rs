@@ -91,3 +91,8 @@ pub const EVENTUAL_PACING_CREDIT_MS: u64 = 100;
 
 /// A write that has been delayed for this long is refused.
 pub const EVENTUAL_WRITE_DELAY_MS_MAX: u64 = 30_000;
+
+/// The memory that one core gives to the delayed requests of clients that have closed their connections, and what such
+/// a connection counts beside its input.
+pub const DEPARTED_CLIENTS_BYTES_MAX: usize = 1024 * 1024;
+pub const DEPARTED_CLIENT_BYTES: usize = 4096;

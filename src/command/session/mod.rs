@@ -205,6 +205,8 @@ pub struct Transaction {
     /// Whether any queued command acts on the node or the connection rather than on keys. `PUBLISH` does not count.
     pub has_session_commands: bool,
     pub has_key_commands: bool,
+    /// How many keys the commands may write in eventual databases, until `EXEC` has waited for its turn.
+    pub unpaced_keys: u64,
     /// Whether any queued command is `PUBLISH` or `SPUBLISH`.
     pub has_messages: bool,
     /// Whether those count as key commands. `EXEC` decides it.

@@ -50,6 +50,7 @@ mod tombstones;
 
 pub use databases::{EventualRunner, EventualState, Shared, plan_config_change};
 pub use host::{Host, Message, ReplicaRequest, ReplicaResponse, ResponseJoin};
+pub use pacing::written_keys;
 pub use replica::ReplicaStats;
 pub use routing::{
     CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED, WAIT_UNSUPPORTED, WATCH_UNSUPPORTED, no_args,

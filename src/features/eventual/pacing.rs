@@ -42,12 +42,14 @@ impl Pacer {
         self.admitted_keys.store(0, Relaxed);
     }
 
-    /// When a write may run, at the current rate.
+    /// When a write may run, at the rate that it leaves behind.
     fn due_us(&self, paced_until_us: &mut Option<u64>, write: Write) -> u64 {
         let used_us = paced_until_us.get_or_insert(write.now_us.saturating_sub(CREDIT_US));
         let used_us = (*used_us).max(self.start_us.load(Relaxed).saturating_sub(CREDIT_US));
         let steps = |keys: u64| keys as f64 / write.step as f64;
-        let seconds = steps(write.keys) * steps(self.admitted_keys.load(Relaxed)).exp2();
+        // Its own keys count too, or one large write would make all others wait much longer than it has.
+        let halvings = steps(self.admitted_keys.load(Relaxed) + write.keys);
+        let seconds = steps(write.keys) * halvings.exp2();
         used_us.saturating_add((seconds * 1e6) as u64)
     }
 
@@ -64,41 +66,44 @@ impl EventualState {
         self.is_overrun || self.status.is_peer_overrun
     }
 
-    /// Whether a client's command must wait. If it then runs, pass it to [`EventualState::record_write`].
+    /// Whether a client's write must wait. If it then runs, call [`EventualState::record_write`].
     #[inline]
-    pub fn must_delay(&self, client: &mut Client, spec: &Spec, args: Args<'_>) -> bool {
+    pub fn must_delay(&self, client: &mut Client, keys: impl FnOnce() -> u64) -> bool {
         self.delays_writes()
-            && self.paced_write(client, spec, args).is_some_and(|write| {
+            && self.paced_write(client, keys()).is_some_and(|write| {
                 write.now_us < self.shared.pacer.due_us(&mut client.paced_until_us, write)
             })
     }
 
-    /// Charges a command to its client and to the node.
+    /// Charges a write to its client and to the node.
     #[inline]
-    pub fn record_write(&self, client: &mut Client, spec: &Spec, args: Args<'_>) {
+    pub fn record_write(&self, client: &mut Client, keys: impl FnOnce() -> u64) {
         if self.delays_writes()
-            && let Some(write) = self.paced_write(client, spec, args)
+            && let Some(write) = self.paced_write(client, keys())
         {
             self.shared.pacer.record(&mut client.paced_until_us, write);
         }
     }
 
-    /// `None` for a command that is not paced. Those of a transaction are paced as they are queued, so that it is not
-    /// cut in two.
+    /// `None` for a command that is not paced. A transaction waits as a whole, so that it is not cut in two.
     #[cold]
-    fn paced_write(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Write> {
-        if !spec.writes() || !spec.has_keys() || client.session.is_exec_in_progress() {
-            return None;
-        }
-        let mut keys = 0;
-        spec.for_each_key(args, |_| keys += 1);
+    fn paced_write(&self, client: &Client, keys: u64) -> Option<Write> {
         let step_bytes = self.smallest_memory_bytes / EVENTUAL_PACING_MEMORY_DIVISOR;
-        (keys > 0).then(|| Write {
+        (keys > 0 && !client.session.is_exec_in_progress()).then(|| Write {
             keys,
             step: (step_bytes / TOMBSTONE_BYTES as u64).max(1),
             now_us: clock::monotonic_ms() * 1000,
         })
     }
+}
+
+/// How many keys a command may write.
+pub fn written_keys(spec: &Spec, args: Args<'_>) -> u64 {
+    let mut keys = 0;
+    if spec.writes() && spec.has_keys() {
+        spec.for_each_key(args, |_| keys += 1);
+    }
+    keys
 }
 
 #[cfg(test)]
@@ -146,5 +151,10 @@ mod tests {
     fn small_writes_go_on_beside_a_flood() {
         let counts = run(&[&[100; 400][..], &[1]].concat(), 4, false);
         assert!(counts[400] > 100, "{}", counts[400]);
+    }
+
+    #[test]
+    fn a_large_write_does_not_stop_the_others() {
+        assert_eq!(run(&[14 * STEP], 30, false), [0]);
     }
 }

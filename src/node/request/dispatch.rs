@@ -1,7 +1,7 @@
 //! Resolves each request's command, and dispatches it according to the `route` field of its entry in the command table.
 
 use crate::base::config::{Consistency, Durability};
-use crate::base::error::{ErrorCode, Unavailable};
+use crate::base::error::{ErrorCode, OVERRUN_MESSAGE, Unavailable};
 use crate::base::hint::unlikely;
 use crate::base::limits::EVENTUAL_WRITE_DELAY_MS_MAX;
 use crate::base::metrics::error_reply_total;
@@ -13,7 +13,7 @@ use crate::command::{
     mutation, resolve, runs_script, single_slot,
 };
 use crate::data::keyspace::Hash64;
-use crate::features::eventual::{CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED};
+use crate::features::eventual::{CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED, written_keys};
 use crate::features::tracking::clear_caching_override;
 use crate::net::resp::{Args, CommandCost, Error, Failure, Protocol};
 use crate::node::core::command_log::Sender;
@@ -468,8 +468,15 @@ impl Engine {
                 false => self.refuse(client, error),
             };
         }
-        if self.eventual.must_delay(client, spec, args) {
-            return self.delay_eventual_write(client);
+        if unlikely(client.backlog.has_refusal())
+            && spec.writes()
+            && let Some(reason) = refusal_of_earlier_paced_write(client)
+        {
+            return self.refuse(client, reason);
+        }
+        let keys = || written_keys(spec, args);
+        if self.eventual.must_delay(client, keys) {
+            return delay_write(client).unwrap_or_else(|error| self.refuse(client, error));
         }
         if runs_script(spec) && has_uncached_script(&self.catalog, spec, args) && self.has_quorum()
         {
@@ -478,22 +485,33 @@ impl Engine {
         let flow = self.eventual().execute(client, request);
         client.session.is_last_write_eventual |= flow.is_ok() && spec.writes();
         if matches!(flow, Ok(Flow::Continue)) {
-            self.eventual.record_write(client, spec, args);
+            self.eventual.record_write(client, keys);
         }
         flow.unwrap_or_else(|error| self.refuse(client, error))
     }
+}
 
-    /// Postpones a write that an overrun eventual database does not take yet, unless it has waited too long.
-    #[cold]
-    pub(super) fn delay_eventual_write(&mut self, client: &mut Client) -> Flow {
-        const OVERRUN: &str = "the command has not run: the eventual databases cannot collect the tombstones of \
-            deleted and expired keys fast enough, see INFO eventual";
-        if waited_ms(client) >= EVENTUAL_WRITE_DELAY_MS_MAX {
-            return self.refuse(client, ErrorCode::TryAgain.with(OVERRUN));
-        }
-        client.is_postponed = true;
-        Flow::Retry
+/// Postpones a write that an overrun eventual database does not take yet.
+///
+/// # Errors
+/// It has waited too long.
+#[cold]
+pub(super) fn delay_write(client: &mut Client) -> Result<Flow, Unavailable> {
+    if waited_ms(client) >= EVENTUAL_WRITE_DELAY_MS_MAX {
+        let error = ErrorCode::TryAgain.with(OVERRUN_MESSAGE);
+        client.backlog.on_write_refused(error.clone());
+        return Err(error);
     }
+    client.is_postponed = true;
+    Ok(Flow::Retry)
+}
+
+/// The error for a write to an eventual database that has waited behind a refused one. Only a paced client gets it,
+/// because the others' writes need no quorum and have not waited.
+#[cold]
+pub(super) fn refusal_of_earlier_paced_write(client: &mut Client) -> Option<Unavailable> {
+    let is_concerned = client.paced_until_us.is_some() && !client.session.is_exec_in_progress();
+    client.backlog.refusal().filter(|_| is_concerned)
 }
 
 /// Whether a request is the `EXEC` of an open transaction, even one with too many arguments.

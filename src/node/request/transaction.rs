@@ -16,6 +16,7 @@
 //! Inside a transaction, `WITH` can wrap only the `EXEC`: its options apply to all of the queued commands.
 
 use crate::base::config::{Consistency, Durability};
+use crate::base::error::Unavailable;
 use crate::base::limits::{OUTPUT_PAUSE_BYTES, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
 use crate::base::slot::{Placement, slot_of};
 use crate::catalog::Feature;
@@ -28,7 +29,7 @@ use crate::command::{
     is_replicaof_command, mutation, parse_with_prefix, placement_in_transaction, resolve,
 };
 use crate::features::eventual::{
-    CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED,
+    CONSISTENCY_UNSUPPORTED, DURABILITY_UNSUPPORTED, WATCH_UNSUPPORTED, written_keys,
 };
 use crate::features::pubsub::Scripts;
 use crate::net::resp::{
@@ -39,7 +40,10 @@ use crate::node::groups::usage::KEYSPACE_WIDE_IN_TRANSACTION;
 use crate::shard::ForwardedCommand;
 use crate::shard::connection_order::RequestOrder;
 
-use super::dispatch::{ignored_level_error, runs_on_eventually_consistent_db};
+use super::dispatch::{
+    delay_write, ignored_level_error, refusal_of_earlier_paced_write,
+    runs_on_eventually_consistent_db,
+};
 use super::handlers::{SessionHandlers, session_handler};
 use super::once::check_transaction_once;
 use super::reserve::reserve_memory_for_transaction;
@@ -224,12 +228,6 @@ impl Engine {
         }
         let (id, db) = (spec.id, transaction.db);
         let is_known = transaction.placement.is_unroutable() && self.outbox.routing.slots.is_none();
-        if is_unlogged {
-            if self.eventual.must_delay(client, spec, args) {
-                return self.delay_eventual_write(client);
-            }
-            self.eventual.record_write(client, spec, args);
-        }
         let target = match is_unlogged || is_known {
             true => Placement::Anywhere,
             false => placement_in_transaction(
@@ -265,6 +263,9 @@ impl Engine {
         transaction.may_allocate |= spec.flags.has(Flags::DENYOOM) && !is_unlogged;
         transaction.has_session_commands |= is_unlogged && !spec.is_publish_command();
         transaction.has_key_commands |= !is_unlogged;
+        if is_unlogged {
+            transaction.unpaced_keys += written_keys(spec, args);
+        }
         transaction.has_messages |= spec.is_publish_command();
         transaction.placement = transaction.placement.combine_independent(target);
         if client.session.login.is_internal() {
@@ -319,6 +320,14 @@ impl Engine {
         if let Some(error) = self.abort_reason(client, &transaction, target, options) {
             return self.abort(client, id, transaction, error);
         }
+        match self.pace_transaction(client, &mut transaction) {
+            Ok(Flow::Continue) => {}
+            Ok(flow) => {
+                client.session.transaction = Some(transaction);
+                return flow;
+            }
+            Err(error) => return self.abort(client, id, transaction, error.into()),
+        }
         transaction.logs_messages = transaction.has_messages
             && (transaction.has_key_commands || client.session.watched_bytes > 0)
             && self.catalog.supports(Feature::LoggedMessages);
@@ -358,6 +367,26 @@ impl Engine {
             return Flow::Retry;
         }
         self.submit_key_commands(client, id, transaction, (target, has_unlogged), options)
+    }
+
+    /// Has a transaction wait, or refuses it, while eventual databases delay their writes.
+    fn pace_transaction(
+        &self,
+        client: &mut Client,
+        transaction: &mut Transaction,
+    ) -> Result<Flow, Unavailable> {
+        let keys = transaction.unpaced_keys;
+        if keys > 0
+            && let Some(reason) = refusal_of_earlier_paced_write(client)
+        {
+            return Err(reason);
+        }
+        if self.eventual.must_delay(client, || keys) {
+            return delay_write(client);
+        }
+        self.eventual.record_write(client, || keys);
+        transaction.unpaced_keys = 0;
+        Ok(Flow::Continue)
     }
 
     /// Checks the queued commands against the user's current rules, and shows them to monitors unless the early

@@ -413,6 +413,16 @@ impl Connection {
         }
     }
 
+    /// Whether the client has closed its side, and an eventual database delays its next write.
+    #[inline]
+    pub fn has_left_while_paced(&self) -> bool {
+        let client = &self.client;
+        self.peer_closed
+            && client.is_postponed
+            && client.paced_until_us.is_some()
+            && !client.session.is_exec_in_progress()
+    }
+
     #[inline]
     pub fn is_peer_connected(&self) -> bool {
         !self.peer_closed && self.phase != Phase::Broken

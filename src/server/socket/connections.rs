@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use foldhash::HashMap;
+
 use crate::base::limits::{CLIENT_INDEX_BITS, DescriptorBudget};
 use crate::base::metrics::Counters;
 use crate::client::WaitHandle;
@@ -36,6 +38,8 @@ pub struct Connections {
     pub(super) waiting: Vec<u64>,
     /// Connections that wait for the end of a `CLIENT PAUSE`.
     pub(super) postponed: Vec<u64>,
+    /// Those whose clients have left while their writes are paced, each with the bytes that it counts.
+    pub(super) departed: HashMap<u64, usize>,
     /// Whether a connection was added to `waiting` because its blocking command got its reply.
     pub(super) has_unblocked_connection: bool,
     /// Handles of the blocked commands (such as `BLPOP`) of closing or closed clients, which the engine must cancel.
@@ -132,6 +136,7 @@ impl Connections {
             dirty: Vec::new(),
             waiting: Vec::new(),
             postponed: Vec::new(),
+            departed: HashMap::default(),
             has_unblocked_connection: false,
             cancelled_waits: Vec::new(),
             has_deferred_connections: false,
@@ -216,6 +221,7 @@ impl Connections {
         entry.generation = entry.generation.wrapping_add(1);
         self.free_indexes.push(index_of(id) as u32);
         self.count -= 1;
+        self.departed.remove(&id);
         self.memory.update(connection.accounted_memory_bytes, 0);
         self.rejected_or_lingering_count -= usize::from(connection.is_rejected_or_lingering);
         if connection.counts_as_client {

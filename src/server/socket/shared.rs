@@ -46,6 +46,10 @@ impl SharedClients {
         is_admitted
     }
 
+    pub(super) fn client_count(&self) -> usize {
+        self.0.client_count.load(Ordering::Relaxed)
+    }
+
     /// Subscribes to connection events for as long as the returned `Arc` is alive.
     pub fn watch(&self) -> Arc<ConnectionEvents> {
         let connection_events = Arc::<ConnectionEvents>::default();

@@ -1,7 +1,9 @@
 //! Connections whose next request could not be dispatched yet. They queue for the next event-loop iteration, or are set
 //! aside until a `CLIENT PAUSE` ends or their blocking command gets its reply.
 
+use crate::base::error::{ErrorCode, OVERRUN_MESSAGE};
 use crate::base::hint::unlikely;
+use crate::base::limits::{DEPARTED_CLIENT_BYTES, DEPARTED_CLIENTS_BYTES_MAX};
 use crate::node::Engine;
 
 use super::connection::Phase;
@@ -11,12 +13,36 @@ impl Connections {
     /// Registers a connection whose next request could not be dispatched.
     pub(super) fn register_waiting(&mut self, id: u64) {
         match self.get(id) {
+            Some(connection) if connection.has_left_while_paced() => self.postpone_departed(id),
             Some(connection) if connection.client.is_postponed => self.postponed.push(id),
             Some(connection) if connection.client.blocking.is_in_flight() => {
                 connection.awaits_unblock = true
             }
             _ => self.waiting.push(id),
         }
+    }
+
+    /// Keeps the paced writes of a client that has left, if there is room. Such clients do not slow down when their
+    /// writes wait, so without a limit they would take all connections.
+    #[cold]
+    fn postpone_departed(&mut self, id: u64) {
+        if self.departed.contains_key(&id) {
+            return self.postponed.push(id);
+        }
+        let has_room = self.departed.values().sum::<usize>() < DEPARTED_CLIENTS_BYTES_MAX
+            && self.shared.client_count() < self.limits.clients_max * 9 / 10;
+        let Some(connection) = self.get(id) else {
+            return;
+        };
+        if has_room {
+            let bytes = DEPARTED_CLIENT_BYTES + connection.input_bytes();
+            self.departed.insert(id, bytes);
+            return self.postponed.push(id);
+        }
+        connection.client.is_postponed = false;
+        (connection.client).reply_error(ErrorCode::TryAgain.with(OVERRUN_MESSAGE));
+        connection.close_after_replies();
+        self.to_reap.push(id);
     }
 
     /// Queues a connection again after its blocking command got its reply.

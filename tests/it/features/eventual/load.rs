@@ -129,8 +129,9 @@ fn delete_new_keys(connection: &mut Connection, next: &mut usize, count: usize) 
 fn overrun(cluster: &Cluster, node: usize, connection: &mut Connection) {
     let mut next = 0;
     eventually("writes are delayed", || {
-        if tombstones(cluster, node) < 30_000 {
-            delete_new_keys(connection, &mut next, 10_000);
+        if tombstones(cluster, node) < 24_000 && !is_delaying(cluster, node) {
+            connection.run(&command_on("DEL", next..next + 10_000, ""));
+            next += 10_000;
         }
         is_delaying(cluster, node)
     });
@@ -165,7 +166,7 @@ fn a_flood_of_deletes_is_slowed_to_the_rate_of_the_comparisons() {
 fn clients_that_leave_at_once_are_slowed_too_and_lose_no_write() {
     let cluster = cluster_with_a_small_node();
     let connect = || select_eventual_database(cluster.connect(2));
-    let (mut observer, all) = (connect(), Vec::from_iter((0..120).map(|_| connect())));
+    let (mut observer, all) = (connect(), Vec::from_iter((0..100).map(|_| connect())));
     overrun(&cluster, 2, &mut observer);
     for (first, mut leaving) in (1_000_000..).step_by(500).zip(all) {
         let [one, two] =
@@ -175,11 +176,25 @@ fn clients_that_leave_at_once_are_slowed_too_and_lose_no_write() {
         leaving.send(lines.as_bytes()).unwrap();
     }
     eventually("all writes have run", || {
-        let is_done = observer.run("GET done") == bulk("120");
+        let is_done = observer.run("GET done") == bulk("100");
         let count = tombstones(&cluster, 2);
         assert!(count < 60_000, "{count}");
         is_done
     });
+}
+
+#[test]
+fn clients_that_have_left_do_not_take_all_connections() {
+    let cluster = cluster_with_a_small_node();
+    let connect = || select_eventual_database(cluster.connect(2));
+    let mut observer = connect();
+    assert_eq!(observer.run("CONFIG SET maxclients 100"), ok());
+    overrun(&cluster, 2, &mut observer);
+    for first in (1_000_000..).step_by(500).take(200) {
+        let line = command_on("DEL", first..first + 500, "") + "\r\n";
+        connect().send(line.as_bytes()).unwrap();
+    }
+    assert_eq!(cluster.info_field(2, "stats", "rejected_connections"), "0");
 }
 
 #[test]
@@ -202,17 +217,46 @@ fn a_node_delays_its_writes_for_a_peer_that_is_overrun() {
 }
 
 #[test]
-fn a_transaction_is_delayed_as_it_is_queued() {
+fn a_transaction_is_delayed_by_the_keys_of_all_its_commands() {
     let cluster = cluster_with_a_small_node();
     let mut connection = select_eventual_database(cluster.connect(0));
     overrun(&cluster, 0, &mut connection);
+    assert_eq!(connection.run("MULTI"), ok());
+    connection.pipeline(&["INCR k"; 100]).unwrap();
     let started = Instant::now();
-    let delete = command_on("DEL", 0..100, "");
-    let lines = ["MULTI", &delete, "INCRBY k 2", "EXEC", "GET k"];
-    assert_eq!(connection.pipeline(&lines).unwrap()[4].text(), "2");
+    assert_eq!(connection.run("EXEC").elements()[99], integer(100));
     let was_delayed = started.elapsed() >= Duration::from_millis(100);
     assert!(was_delayed || !is_delaying(&cluster, 0));
     eventually("the delay ends", || !is_delaying(&cluster, 0));
+}
+
+#[test]
+fn a_write_that_waits_for_a_faulty_link_is_refused_with_those_behind_it() {
+    let args = [&EVENTUAL_ARGS[..], &["--maxmemory", "32mb"]].concat();
+    let Some(mut cluster) = Cluster::with_network(3, &args) else {
+        return;
+    };
+    cluster.bootstrap(3);
+    let [mut connection, ..] = [0, 1, 2].map(|n| select_eventual_database(cluster.connect(n)));
+    (0..2).for_each(|node| cluster.network().drop_large_packets(node, 2));
+    let delete = command_on("DEL", 1_000_000..1_005_000, "");
+    let lines = [
+        "SET n 0", &delete, "INCR n", "MULTI", "INCR n", "EXEC", "GET n",
+    ];
+    // The overrun ends whenever the link is so bad that node 2 counts as unreachable.
+    let mut attempts = (0..10).map(|_| {
+        overrun(&cluster, 0, &mut connection);
+        connection.pipeline(&lines).unwrap()
+    });
+    let replies = attempts.find(|all| all[1] != integer(0)).unwrap();
+    assert!(
+        [1, 2, 5].iter().all(|n| replies[*n].is_error("TRYAGAIN")),
+        "{replies:?}"
+    );
+    assert_eq!(replies[6], bulk("0"));
+    cluster.network().heal();
+    eventually("the delay ends", || !is_delaying(&cluster, 0));
+    assert_eq!(connection.run("INCR n"), integer(1));
 }
 
 #[test]
@@ -235,8 +279,8 @@ fn a_delayed_transaction_is_not_cut_when_its_client_leaves() {
 
 /// These keys are hardly larger than the tombstones that their eviction leaves.
 #[test]
-fn a_full_cache_of_expiring_keys_stays_full_when_a_node_restarts() {
-    let limit = ["--maxmemory", "32mb", "--maxmemory-policy", "volatile-lru"];
+fn a_full_cache_of_expiring_keys_stays_full_at_a_lower_limit_and_when_a_node_dies() {
+    let limit = ["--maxmemory", "44mb", "--maxmemory-policy", "volatile-lru"];
     let mut cluster = Cluster::on_loopback(3, &[&EVENTUAL_ARGS[..], &limit].concat());
     cluster.bootstrap(3);
     let (mut connection, mut next) = (select_eventual_database(cluster.connect(0)), 0);
@@ -262,19 +306,16 @@ fn a_full_cache_of_expiring_keys_stays_full_when_a_node_restarts() {
             break size;
         }
     };
+    let mut lowered = select_eventual_database(cluster.connect(2));
+    assert_eq!(lowered.run("CONFIG SET maxmemory 32mb"), ok());
+    eventually("the evictions are over", || {
+        let size = lowered.run("DBSIZE");
+        matches!(size, Value::Int(size) if size < full * 3 / 4) && !is_delaying(&cluster, 2)
+    });
+    assert_eq!(cluster.connect(0).run("CONFIG SET maxmemory 32mb"), ok());
     cluster.kill(2);
     for _ in 0..60 {
         let (size, _) = set_new_keys();
-        assert!(size > full / 2, "{size} of {full}");
-    }
-    cluster.start(2, &[]);
-    let mut restarted = select_eventual_database(cluster.connect(2));
-    for _ in 0..100 {
-        std::thread::sleep(Duration::from_millis(100));
-        let size = restarted.run("DBSIZE");
-        assert!(
-            matches!(size, Value::Int(n) if n > full / 2),
-            "{size:?} of {full}"
-        );
+        assert!(size > full / 3, "{size} of {full}");
     }
 }

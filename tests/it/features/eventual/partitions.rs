@@ -322,9 +322,13 @@ fn a_write_that_its_restarted_node_has_left_with_one_member_spreads() {
     cluster.network().heal_link(1, 2);
     await_reply_on_all(&mut all[1..], "GET relayed", &bulk("yes"));
     cluster.kill(2);
-    cluster.network().heal();
+    cluster.network().isolate(1);
+    cluster.network().heal_link(0, 2);
     cluster.start(2, &[]);
     all[2] = select_eventual_database(cluster.connect(2));
+    // Node 0 has now compared its keys with both others since the delete, and has time to purge.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    cluster.network().heal();
     eventually("the tombstone is purged", || {
         cluster.info_field(0, "eventual", "eventual_deletes_remembered") == "0"
     });
