@@ -139,6 +139,18 @@ fn overrun(cluster: &Cluster, node: usize, connection: &mut Connection) {
 
 #[test]
 fn a_flood_of_deletes_is_slowed_to_the_rate_of_the_comparisons() {
+    let cluster = cluster_with_a_small_node();
+    let (mut connection, mut next) = (select_eventual_database(cluster.connect(2)), 0);
+    while next < 100_000 {
+        delete_new_keys(&mut connection, &mut next, 1000);
+        let count = tombstones(&cluster, 2);
+        assert!(count < 45_000, "{count} after {next}");
+    }
+    assert_eq!(cluster.connect(2).run("SET replicated yes"), ok());
+}
+
+#[test]
+fn a_flood_from_many_connections_is_slowed_by_a_node_without_a_limit() {
     const KEYS: usize = 160_000;
     let cluster = cluster_with_a_small_node();
     let connect = || select_eventual_database(cluster.connect(0));
@@ -156,8 +168,9 @@ fn a_flood_of_deletes_is_slowed_to_the_rate_of_the_comparisons() {
             let expected = integer(if round < KEYS / 2 { 100 } else { 0 });
             assert_eq!(connection.reply().unwrap(), expected);
         }
-        let count = tombstones(&cluster, 0).max(tombstones(&cluster, 2));
-        assert!(count < 70_000, "{count} after {round}");
+        // A peer may still have the tombstones that the writer's node has just purged.
+        let (own, peer) = (tombstones(&cluster, 0), tombstones(&cluster, 2));
+        assert!(own < 60_000 && peer < 100_000, "{own}, {peer} at {round}");
     }
     assert_eq!(cluster.connect(2).run("SET replicated yes"), ok());
 }
